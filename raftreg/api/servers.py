@@ -115,7 +115,7 @@ class Servers(Handlers):
         refuse_unknown(request.query, _OF_READS)
         report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
-            message = f"server {server[:80]!r} has no backup, or was forgotten; see `raftreg server list`"
+            message = f"the ID {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs"
             raise errors.NotFound(message, code="server_not_found")
         return context.answer(request, {"servers": found})
 

@@ -199,7 +199,7 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
     if not sums["servers"] and not any(sums.get("exempt", {}).values()):
         return "No such server has a backup. --project takes a project's ID, not its name."
     if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
-        return f"Not {' or '.join(accepted)}: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
+        return f"At risk: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
     if max_age_s is not None and (sums["without_copy"] or (sums["oldest_s"] or 0) > max_age_s):
         return f"Not every server has a copy that is at most {age(max_age_s)} old."
     return None
@@ -216,7 +216,7 @@ def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
     if exempt := [f"{number} {state}" for state, number in sums.get("exempt", {}).items() if number]:
         parts.append(f"not counted: {', '.join(exempt)}")
     if (run_s := sums.get("last_run_s")) is not None:
-        parts.append(f"last backup run {'up to ' * is_of_several}{age(run_s)} ago")
+        parts.append(f"last backup run {age(run_s)} ago{' or later' * is_of_several}")
     return "; ".join(parts)
 
 

@@ -76,7 +76,7 @@ def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str
     """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
     fields = {"order": properties[ORDER]} if ORDER_FORM.fullmatch(properties.get(ORDER, "")) else {}
     is_of_several = DISK_FORM.fullmatch(properties.get(DISK, ""))
-    if is_of_several and server_description.is_current(properties, created_us / 1e6):
+    if is_of_several and properties[DISK] != "1/1" and server_description.is_current(properties, created_us / 1e6):
         fields |= {"point": properties[DESCRIBED].rpartition(" ")[2], "disk": properties[DISK]}
     return fields
 

@@ -75,13 +75,22 @@ def test_a_dry_run_changes_nothing_and_a_night_in_a_partition_reports_every_serv
         cloud.heal()
     wait_states(cloud, states)
     assert bob.ask(f"{cloud.cluster.zones[HOME].url}/v2/images/{first}")["server_image"] == bob.image(IMAGE)["id"]
-    assert "vTPM state of 1 server" in Operator(cloud, OTHER).zonegw_server(f"{PLAN} sealed", 5)
+    assert "vTPM state of 1 server" in Operator(cloud, OTHER).zonegw_server(f"{PLAN} --any-copy sealed", 5)
 
     print(printed := home.zonegw_server(f"{night} --min-age 0 --dry-run web"))
     assert f"{first}: no keep option covers it" in printed
     assert backups_of(home, web) == [first]
     assert [home.outcomes(f"{night} --min-age 0 web")["web"]["backup"]] == backups_of(home, web)
     assert home.results("backup tagged") == {"tagged": "backed up"}
+
+    # Runs by hand keep the timer's periods, and don't exempt a server that the timer has yet to see.
+    for _ in range(2):
+        reasons = home.outcomes("backup --min-age 0 web")["web"]["retention"][0]["reasons"]
+        assert [reason[:6] for reason in reasons] == ["last 7", "daily "]
+    fresh = built(bob, "fresh")
+    home.zonegw_server("backup --tag mistyped", 1)
+    home.zonegw_server("backup --tag large")
+    assert fresh not in str(everything()[0])
 
 
 def test_a_deleted_server_leaves_the_report_may_return_and_expires_only_with_evidence(cloud, home, alice):
@@ -105,6 +114,8 @@ def test_a_deleted_server_leaves_the_report_may_return_and_expires_only_with_evi
     settled(alice, back)
     assert home.results(f"{night} 1d") == {"stays": "up to date", "back": "up to date", "lost": "unknown"}
     wait_states(cloud, {gone: "deleted", back: "safe"})
+    assert "not expired yet" in home.outcomes(f"{night} 1d --dry-run")["gone"]["reason"]
+    assert all("server_deleted" in image for image in home.all_backups() if image["instance_uuid"] == gone)
     home.zonegw_server("backup --tag other --expire-deleted 0", 1)
     (decision,) = home.outcomes(f"{night} 0 --dry-run")["gone"]["retention"]
     assert backups_of(home, gone) == [*decision["images"], by_hand]

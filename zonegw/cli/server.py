@@ -18,14 +18,14 @@ from raftreg.service import mistakes, typed_files, typed_values
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, show
 from zonegw.errors import ConfigError
-from zonegw.servers.retention import Decision, Policy
+from zonegw.servers.retention import KEPT, Decision, Policy
 from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, worked_off
 
 if TYPE_CHECKING:
     from zonegw.servers.cloud import Cloud
 
 EXIT_SKIPPED = 5
-_DRILLED, _KEPT = 5, 7
+_DRILLED = 5
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
@@ -47,11 +47,11 @@ def add(commands: Commands) -> None:
     add("--availability-zone", metavar="NAME", help="only servers in it, if Nova serves several zones")
     add("--exclude", action="append", default=[], metavar="SERVER", help="not this name or ID; may be repeated")
     text = "no server with this tag, unless it is named; may be repeated. The tag zonegw-no-backup always excludes"
-    add("--exclude-tag", action="append", default=[], metavar="TAG", help=text)
+    add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
     text = "backups of different types rotate apart; default: scheduled"
     add("--type", default="scheduled", type=_word, metavar="WORD", help=text)
-    text = f"keep each server's last N backups of this type; default: {_KEPT}, unless another keep option is given"
-    add("--keep", default=0, type=_count, metavar="N", help=text)
+    text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
+    add("--keep", "--keep-last", default=0, type=_count, metavar="N", help=text)
     for option, periods in (("daily", "days"), ("weekly", "weeks"), ("monthly", "months")):
         text = f"keep the newest backup in each of the last N {periods} that have one, in UTC"
         add(f"--keep-{option}", default=0, type=_count, metavar="N", help=text)
@@ -130,6 +130,8 @@ def _duration(text: str) -> int:
 def _expiry(text: str) -> int:
     if (seconds := _duration(text)) and typed_files.plain(text).strip().isdigit():
         raise argparse.ArgumentTypeError(f"{text!r} needs a unit, as in {seconds}d")
+    if re.fullmatch(r"\d+ *m", typed_files.plain(text).strip().lower()):
+        raise argparse.ArgumentTypeError(f"{text!r} may mean minutes or months: write days, as in 30d")
     return seconds
 
 
@@ -177,7 +179,7 @@ def _backup(arguments: argparse.Namespace) -> int:
         deadline_s=arguments.deadline, expire_deleted_s=arguments.expire_deleted, is_dry=arguments.dry_run,
     )  # fmt: skip
     run = BackupRun(cloud, wanted)
-    with run.findings.posting():
+    with run.posting():
         _work("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
         run.settle_deleted(arguments.parallel)
     rows = [one for one in run.outcomes if wanted.is_dry or one.result not in (DONE, RECENT)]
@@ -187,9 +189,9 @@ def _backup(arguments: argparse.Namespace) -> int:
     return 1 if run.problems or run.findings.has_failed else status
 
 
-def _policy(arguments: argparse.Namespace) -> Policy:
+def _policy(arguments: argparse.Namespace) -> Policy | None:
     counts = arguments.keep, arguments.keep_daily, arguments.keep_weekly, arguments.keep_monthly
-    return Policy(*counts) if any(counts) else Policy(last=_KEPT)
+    return Policy(*counts) if any(counts) else None
 
 
 def _restore(arguments: argparse.Namespace) -> int:

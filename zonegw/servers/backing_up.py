@@ -8,14 +8,14 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 
-from raftreg.service.recovery_points import RecoveryPoint, backup_claimed_by
+from raftreg.service.recovery_points import DISK, RecoveryPoint, backup_claimed_by
 from raftreg.service.server_description import BUILT_FROM
 from raftreg.service.typed_values import counted
 from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, TASK, Cloud, Document, Refused
 from zonegw.servers.deleted import GONE
 from zonegw.servers.description import VOLUMES, describe, lacks_of, properties_of
 from zonegw.servers.hosts import HOST, Hosts
-from zonegw.servers.retention import UNFINISHED, Point
+from zonegw.servers.retention import UNFINISHED, Point, Policy
 from zonegw.servers.rotation import OwnBackups, own_backups, to_delete
 from zonegw.servers.selection import Wanted
 from zonegw.servers.work import SKIPPED, Outcome, ServerError, looks
@@ -82,7 +82,7 @@ class ServerBackups:
                     continue
                 raise ServerError(f"it is busy: {server[TASK] or server['status']}")
             try:
-                asked = self._ask(server, outcome)
+                asked = self._ask(server, outcome, wanted.policy or own.default_policy())
             except Refused as error:
                 # The request may have had its effect, or another one was faster. The next look shows that.
                 if failure or (error.is_definite and error.status not in (404, 409)):
@@ -91,7 +91,7 @@ class ServerBackups:
         limit = "--timeout" if wanted.timeout_s < left_s else "--deadline"
         if limit == "--timeout" and server[TASK] in BACKUP_TASKS:
             self._hosts.record_timeout(server, wanted.timeout_s)
-        raise ServerError(f"its backup has not ended within {limit}; Nova goes on, and a repetition waits for it")
+        raise ServerError(f"its backup has not ended within {limit}; Nova continues it, and the next run waits for it")
 
     def _may_go_on(self, own: OwnBackups) -> bool:
         """Whether an image that no task works on may still be finished."""
@@ -113,13 +113,16 @@ class ServerBackups:
         root = server.get("OS-EXT-SRV-ATTR:root_device_name")
         return bool(root) and any(volume.get("device") == root for volume in attached)
 
-    def _ask(self, server: Document, outcome: Outcome) -> str:
+    def _ask(self, server: Document, outcome: Outcome, policy: Policy) -> str:
         cloud, project = self._cloud, server["tenant_id"]
         description = describe(server, outcome.project, self._own_networks(project) if server["addresses"] else set())
         description.vtpm = "vtpm" in outcome.lacks
+        if policy != Policy(policy.last):
+            description.keep = policy.last, policy.daily, policy.weekly, policy.monthly
         token, now_s = cloud.token_in(project), cloud.now_s()
         name = f"{server['name'][:200]} {self._kind} {datetime.fromtimestamp(now_s, UTC):%Y-%m-%d %H:%M}"
-        metadata = properties_of(server["id"], server["name"], description, now_s) | {BUILT_FROM: server["image"]["id"]}
+        metadata = properties_of(server["id"], server["name"], description, now_s)
+        metadata |= {BUILT_FROM: server["image"]["id"], DISK: "1/1"}  # else the base image's values are inherited
         request = {"name": name, "backup_type": self._kind, "rotation": _NEVER_ROTATE, "metadata": metadata}
         return str(
             cloud.ask(NOVA, "POST", f"servers/{server['id']}/action", {"createBackup": request}, token)["image_id"]
@@ -133,7 +136,7 @@ class ServerBackups:
             raise ServerError(problem)
         image = {"id": "new", "instance_uuid": server["id"], "owner": None, "status": "active", "size": 1}
         new = backup_claimed_by(image | {"created_at": datetime.fromtimestamp(self._cloud.now_s(), UTC).isoformat()})
-        outcome.retention = own.rotated(self._wanted.policy, RecoveryPoint([new]))
+        outcome.retention = own.rotated(self._wanted.policy or own.default_policy(), RecoveryPoint([new]))
         _note_lacks(outcome, server)
         outcome.end(DUE, f"it has no backup of type {self._kind}{' within --min-age' if own.points else ''}")
 
@@ -142,7 +145,7 @@ class ServerBackups:
         if result == DONE:
             self._hosts.record_success(server)
         outcome.backup, outcome.age_s = point.root.id, max(0, int(cloud.now_s() - point.root.created_s))
-        outcome.retention = own.rotated(self._wanted.policy, point)
+        outcome.retention = own.rotated(self._wanted.policy or own.default_policy(), point)
         _note_lacks(outcome, server)
         try:
             for image in () if self._wanted.is_dry else to_delete(outcome.retention):

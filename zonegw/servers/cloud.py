@@ -227,7 +227,10 @@ class Cloud:
 
     def why_unusable(self, project: str) -> str | None:
         if project not in self.projects:
-            return f"Keystone has no project {project}: create it, or map it in [auth.projects] of the gateways"
+            return (
+                f"Keystone has no project {project}: create it, or map it in [auth.projects] of the gateways. "
+                "If it was deleted, delete its servers too"
+            )
         return None if self.projects[project].get("enabled", True) else "its project is disabled in Keystone"
 
     def _issue(self, scope: Document) -> tuple[str, set[str]]:

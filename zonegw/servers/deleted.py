@@ -3,6 +3,8 @@
 Only Nova's record proves a delete. A Nova that has lost a cell or its database lacks servers too.
 """
 
+import time
+
 from raftreg.service import server_description
 from raftreg.service.findings import Result
 from raftreg.service.typed_values import counted
@@ -28,27 +30,37 @@ class DeletedServers:
     def undo_note(self, series: Series, outcome: Outcome) -> None:
         """For a server that Nova listed when the run began, although its backup says that it is deleted."""
         if (server := self._cloud.server(series.server)) and server["status"] != "SOFT_DELETED":
-            self._note(series.newest().id, f"{series.server} exists", self._cloud.now_s())
+            self._note(series, None)
         outcome.end(SETTLED)
 
     def settle(self, series: Series, outcome: Outcome) -> None:
         """For a server that Nova has not listed, or that was deleted during the run."""
         noted_s, record = series.deleted_s() if series.backups else None, None
         was = None if outcome.result == GONE else self._previous(series).get("result")
-        is_settled = not to_delete(self._expired(series, noted_s)) if noted_s else was == UNKNOWN
+        expired = self._expired(series, noted_s) if noted_s else []
+        is_settled = not to_delete(expired) if noted_s else was == UNKNOWN
         if not is_settled and series.has_nova_id():
             record = self._record(series)
         deleted_s = seconds_of(record["updated"]) if record else noted_s
-        if deleted_s and series.backups and not noted_s:
-            self._note(series.newest().id, series.server, deleted_s)
+        if deleted_s:
+            self._note(series, deleted_s)
         # The gateway prunes old findings of deleted servers, and the expiry needs their selection.
         if was != (GONE if deleted_s else UNKNOWN) or (deleted_s and self._wanted.expire_deleted_s):
             self._report(series, outcome.name, "deleted" if deleted_s else "unknown")
         if deleted_s and not is_settled and (not record or record["status"] == "DELETED"):
             outcome.retention = self._expired(series, deleted_s)
         if deleted_s and (images := to_delete(outcome.retention)):
-            self._delete(series, images, deleted_s)
+            for image in () if self._wanted.is_dry else images:  # as the operator: the project may be deleted too
+                self._cloud.find(GATEWAY, f"v2/images/{image}", "DELETE")
             outcome.end(GONE, f"--expire-deleted deletes {counted(len(images), 'backup')}")
+        elif deleted_s and series.backups and self._wanted.is_dry and self._wanted.expire_deleted_s is not None:
+            outcome.retention = expired if is_settled else outcome.retention
+            why = (
+                "Nova can still restore it"
+                if record and record["status"] != "DELETED"
+                else self._why_kept(series, deleted_s)
+            )
+            outcome.end(GONE, f"its backups stay: {why or 'none of this type can be deleted'}")
         elif noted_s or not series.backups:
             outcome.end(GONE if outcome.result == GONE else SETTLED, outcome.reason)
         elif deleted_s:
@@ -76,10 +88,16 @@ class DeletedServers:
         return None
 
     def _expired(self, series: Series, deleted_s: float) -> list[Decision]:
-        age_s = self._wanted.expire_deleted_s
-        if age_s is None or max(0, self._cloud.now_s() - deleted_s) < age_s or not self._is_chosen(series):
+        if self._why_kept(series, deleted_s):
             return []
         return own_backups(self._cloud, series.project, series.server, self._wanted.selection.kind).expired()
+
+    def _why_kept(self, series: Series, deleted_s: float) -> str | None:
+        """Both the gateway's clock and this machine's must say that the time is over."""
+        age_s = self._wanted.expire_deleted_s
+        if age_s is None or max(0, min(self._cloud.now_s(), time.time()) - deleted_s) < age_s:
+            return "they have not expired yet"
+        return None if self._is_chosen(series) else "this run's options exclude it, or don't choose it"
 
     def _is_chosen(self, series: Series) -> bool:
         """Nova forgets the tags of a deleted server. Its last description has them, but no availability zone."""
@@ -92,16 +110,11 @@ class DeletedServers:
         was_chosen = self._previous(series).get("selection") == selection.digest()
         return (was_chosen or selection.covers(server)) and not selection.why_excluded(server)
 
-    def _delete(self, series: Series, images: list[str], deleted_s: float) -> None:
-        """The operator's token does it, since the project may be deleted too."""
-        remaining = [backup for backup in series.backups if not backup.kept and backup.id not in images]
-        if remaining and series.newest().id in images:  # or a restore would start the server from it
-            self._note(remaining[0].id, series.server, deleted_s)
-        for image in () if self._wanted.is_dry else images:
-            self._cloud.find(GATEWAY, f"v2/images/{image}", "DELETE")
-
-    def _note(self, image: str, subject: str, time_s: float) -> None:
-        if not self._wanted.is_dry:
-            value = server_description.described(subject, time_s)
-            patch = [{"op": "add", "path": f"/{server_description.DELETED}", "value": value}]
-            self._cloud.ask(GATEWAY, "PATCH", f"v2/images/{image}", patch)
+    def _note(self, series: Series, deleted_s: float | None) -> None:
+        """Note the delete, or undo that, in all backups: each becomes the newest if the later ones are deleted."""
+        subject = series.server if deleted_s else f"{series.server} exists"
+        value = server_description.described(subject, deleted_s or self._cloud.now_s())
+        patch = [{"op": "add", "path": f"/{server_description.DELETED}", "value": value}]
+        for backup in () if self._wanted.is_dry else series.backups:
+            if not backup.kept and bool(backup.server_deleted_s()) != bool(deleted_s):
+                self._cloud.ask(GATEWAY, "PATCH", f"v2/images/{backup.id}", patch)

@@ -47,7 +47,8 @@ class Network(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Description(msgspec.Struct, omit_defaults=True):
-    """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret."""
+    """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret.
+    `keep` has the retention policy of the run, if that keeps days, weeks or months."""
 
     flavor: Flavor
     project: str = ""
@@ -62,6 +63,7 @@ class Description(msgspec.Struct, omit_defaults=True):
     stopped: bool = False
     config_drive: bool = False
     left_out: list[str] = []
+    keep: tuple[int, int, int, int] | None = None
 
     def has_data_elsewhere(self) -> bool:
         """Whether the server had volumes or vTPM state, which a restore does not give back."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 
-from raftreg.service.findings import CHARS_MAX, FINDINGS_MAX, Lack, Result
+from raftreg.service.findings import CHARS_MAX, Lack, Result
 from raftreg.service.recovery_points import LEVEL
 from zonegw.servers.cloud import GATEWAY, Cloud, Document, Refused
 from zonegw.servers.selection import NO_BACKUP, Selection
@@ -13,6 +13,8 @@ from zonegw.servers.selection import NO_BACKUP, Selection
 _PATH = "zonegw/v1/findings"
 # A killed run loses the results of so long.
 _POST_EVERY_S = 30
+# With the longest names and reasons, so many fit into the gateway's largest request.
+_BATCH = 50
 
 
 def before_backup(
@@ -28,12 +30,14 @@ def before_backup(
         return None if {*previous["lacks"]} == {*lacks} else (previous["result"], previous["reason"])
     if selection.servers:
         return None
-    # A run never hides a server that another selection has chosen. The tag holds for all selections.
+    if why and (selection.covers(server) or NO_BACKUP in server["tags"]):
+        return "excluded", why
+    # Filters never hide a server that another selection has chosen.
     chosen_by = previous["selection"] if previous and was not in ("not_chosen", "deleted", "unknown") else ""
-    if chosen_by not in ("", selection.digest()) and NO_BACKUP not in server["tags"]:
+    if chosen_by not in ("", selection.digest()):
         return None
-    if why or chosen_by:
-        return "excluded", why or "the options of the run no longer choose it"
+    if chosen_by:
+        return "excluded", "the options of the run no longer choose it"
     return "not_chosen", ""
 
 
@@ -75,19 +79,19 @@ class Findings:
             self._unsent[server["id"]] = finding | {key: value[:CHARS_MAX] for key, value in strings.items()}
 
     @contextmanager
-    def posting(self) -> Iterator[None]:
-        """Post before, during and after the block. The run counts as ended unless the block raises."""
+    def posting(self, *, is_nightly: bool) -> Iterator[None]:
+        """Post before, during and after the block. A nightly run counts as ended unless the block raises."""
         stop, run = threading.Event(), None
 
         def post_regularly() -> None:
             while not stop.wait(_POST_EVERY_S):
                 self._post(None)
 
-        self._post("began")
+        self._post("began" if is_nightly else None)
         (thread := threading.Thread(target=post_regularly, daemon=True)).start()
         try:
             yield
-            run = "ended"
+            run = "ended" if is_nightly else None
         finally:
             stop.set()
             thread.join()
@@ -95,10 +99,9 @@ class Findings:
 
     def _post(self, run: str | None) -> None:
         """`run` goes with the last batch. What the gateway has not taken stays for the next call."""
-        run = None if self._selection.servers else run
         while (self._unsent or run) and not self._is_silent:
             with self._lock:
-                batch = {key: self._unsent.pop(key) for key in list(islice(self._unsent, FINDINGS_MAX))}
+                batch = {key: self._unsent.pop(key) for key in list(islice(self._unsent, _BATCH))}
                 is_last = not self._unsent
             body = {"findings": list(batch.values()), "run": run if is_last else None}
             try:

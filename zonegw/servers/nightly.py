@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import cache, partial
 
 from raftreg.service.findings import Result
@@ -10,12 +10,12 @@ from raftreg.service.recovery_points import recovery_points
 from zonegw.servers import backups
 from zonegw.servers.backing_up import BACKUP_TASKS, DONE, RECENT, ServerBackups
 from zonegw.servers.backups import Series
-from zonegw.servers.cloud import GATEWAY, TASK, Cloud, Document, Refused
+from zonegw.servers.cloud import GATEWAY, TASK, Cloud, Document, Refused, seconds_of
 from zonegw.servers.deleted import GONE, SETTLED, UNKNOWN, DeletedServers
 from zonegw.servers.description import is_drill, lacks_of
 from zonegw.servers.findings import Findings, before_backup
 from zonegw.servers.hosts import HOST
-from zonegw.servers.rotation import is_in_future
+from zonegw.servers.rotation import is_in_future, to_delete
 from zonegw.servers.selection import Wanted
 from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, ServerError, worked_off
 
@@ -23,6 +23,8 @@ EXCLUDED = "excluded"
 _RESULTS: dict[str, Result] = {DONE: "backed_up", RECENT: "backed_up", SKIPPED: "skipped", FAILED: "failed"}
 # For the deleted servers, after the deadline. Each request can take a minute while a cell is down.
 _OVERTIME_MAX_S = 3600
+# Every timer of the zone has seen a server that is so old.
+_SEEN_AFTER_S = 36 * 3600
 
 
 class BackupRun:
@@ -42,6 +44,9 @@ class BackupRun:
         self.findings = Findings(cloud, wanted.selection, is_dry=wanted.is_dry)
         self._series = self._read_series()
         self._servers = {server["id"]: server for server in self._read_servers()}
+        self._is_mistyped = bool(self._servers) and not any(map(wanted.selection.covers, self._servers.values()))
+        selections = {finding["selection"] for finding in self.findings.previous.values()}
+        self._is_only_selection = selections <= {"", wanted.selection.digest()}
         for server in sorted(self._servers.values(), key=self._urgency):
             if not is_drill(server):
                 self._plan(server)
@@ -53,8 +58,14 @@ class BackupRun:
         unused = [typed for typed in wanted.selection.excluded if typed not in named]
         self._remarks += [f"--exclude {typed!r:.80} names no server that the options choose" for typed in unused]
 
+    def posting(self) -> AbstractContextManager[None]:
+        """A run whose filters choose nothing must not hide that the zone's nightly run has stopped."""
+        return self.findings.posting(is_nightly=not (self._wanted.selection.servers or self._is_mistyped))
+
     def remarks(self) -> list[str]:
-        return [*self._remarks, *sorted(self.problems), *filter(None, [self.findings.remark])]
+        count = sum(len(to_delete(outcome.retention)) for outcome in self.outcomes if outcome.result != FAILED)
+        deleted = [f"backups {'to delete' if self._wanted.is_dry else 'deleted'}: {count}"] if count else []
+        return [*self._remarks, *deleted, *sorted(self.problems), *filter(None, [self.findings.remark])]
 
     def _read_series(self) -> dict[tuple[str, str], Series]:
         """Return the series that have a backup with data, by project and server."""
@@ -89,7 +100,8 @@ class BackupRun:
         if not selection.concerns(server):
             return
         lacks = lacks_of(server, vtpm=self._has_vtpm(server))
-        if finding := before_backup(server, lacks, self.findings.previous.get(server["id"]), selection):
+        finding = before_backup(server, lacks, self.findings.previous.get(server["id"]), selection)
+        if finding and (finding[0] != "not_chosen" or self._is_left_out_on_purpose(server)):
             self.findings.add(server, *finding, lacks)
         if selection.covers(server):
             outcome = Outcome(server["id"], server["name"], self._cloud.name_of(server["tenant_id"]), lacks=lacks)
@@ -98,6 +110,11 @@ class BackupRun:
                 outcome.end(EXCLUDED, why)
             else:
                 self.jobs.append(Job(outcome, partial(self._backups.back_up, outcome), server.get(HOST)))
+
+    def _is_left_out_on_purpose(self, server: Document) -> bool:
+        """For a server that no run has chosen. Another timer may still choose a new one."""
+        is_old = self._cloud.now_s() - seconds_of(server["created"]) > _SEEN_AFTER_S
+        return not self._is_mistyped and (self._is_only_selection or is_old)
 
     def _has_vtpm(self, server: Document) -> bool:
         if server["flavor"].get("extra_specs", {}).get("hw:tpm_version"):
@@ -133,7 +150,7 @@ class BackupRun:
             name = series.name() or previous.get(server, {}).get("name", "")
             outcome = gone.get((project, server)) or Outcome(server, name, self._cloud.name_of(project))
             if server in self._servers and outcome.result != GONE:
-                if series.backups and series.deleted_s():
+                if any(backup.server_deleted_s() for backup in series.backups if not backup.kept):
                     yield Job(outcome, partial(self._in_time, deleted.undo_note, series, outcome))
             elif self._wanted.selection.has_project(project) or not series.backups:
                 yield Job(outcome, partial(self._in_time, deleted.settle, series, outcome))

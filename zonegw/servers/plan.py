@@ -25,6 +25,7 @@ from zonegw.servers.offers import Offers
 from zonegw.servers.work import FAILED, SKIPPED, Outcome, ServerError
 
 READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
+_ONLY_RETAINED = "all its backups were deleted, but it may still have run; name its ID to restore a retained copy"
 
 
 @dataclass(frozen=True)
@@ -72,7 +73,7 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     until_s = float("inf") if wanted.at_s is None else wanted.at_s
     candidates = [one for one in series.backups if int(one.created_s) <= until_s]
     if why := _why_left_out(series, wanted):
-        outcome.end(FAILED if wanted.servers else LEFT_OUT, why)
+        outcome.end(FAILED if wanted.servers else SKIPPED if why == _ONLY_RETAINED else LEFT_OUT, why)
         return None
     if not candidates:
         oldest = _moment(series.backups[-1].created_s)
@@ -98,13 +99,14 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     if candidates[0].id not in {part.id for part in point.backups}:
         newer = candidates[0]
         why = _why_uncounted(series, newer) if newer.kept == "delay" or newer.shared else "can't be read here"
+        why = "is deactivated" if newer.status == "deactivated" else why
         outcome.notes.append(f"its newer backup of {_moment(newer.created_s)} {why}")
     # A tenant's own snapshot has no description. The last one before it serves, or else the first one after it.
     place = series.backups.index(backup)
     nearest = [*series.backups[place:], *reversed(series.backups[:place])]
     source, description = next(((one, found) for one in nearest if (found := one.description())), (backup, None))
     if source is not backup:
-        outcome.notes.append(f"its description is that of its backup of {_moment(source.created_s)}")
+        outcome.notes.append(f"its name, flavor and networks come from its backup of {_moment(source.created_s)}")
     outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"
     return Item(series, backup, description, outcome)
 
@@ -135,8 +137,8 @@ def _why_left_out(series: Series, wanted: Wanted) -> str | None:
     deleted_s = series.deleted_s()
     if deleted_s is not None and (wanted.at_s is None or deleted_s <= wanted.at_s):
         return f"it was deleted on {_moment(deleted_s)}; name its ID to restore it anyway"
-    if wanted.at_s is None and all(one.kept == "delay" for one in series.backups):
-        return "all its backups were deleted; name its ID to restore it from a kept copy"
+    if wanted.at_s is None and not wanted.any_copy and all(one.kept == "delay" for one in series.backups):
+        return _ONLY_RETAINED
     return None
 
 

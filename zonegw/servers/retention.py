@@ -8,6 +8,8 @@ from raftreg.service.recovery_points import Backup, RecoveryPoint
 
 Point = RecoveryPoint[Backup]
 
+KEPT = 7
+"""Backups that stay without a keep option."""
 UNFINISHED = ("queued", "saving", "uploading", "importing")
 
 
@@ -60,7 +62,7 @@ def _matches(points: Sequence[Point], policy: Policy) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {point.root.id: [] for point in points}
     last = max(policy.last, 1)
     for point in points[:last]:
-        found[point.root.id].append(f"last {last}")
+        found[point.root.id].append(f"last {last}" if policy.last else "newest")
     rules = ("daily", policy.daily, "%F"), ("weekly", policy.weekly, "%G-W%V"), ("monthly", policy.monthly, "%Y-%m")
     for name, count, form in rules:
         periods: set[str] = set()

@@ -5,7 +5,8 @@ from collections.abc import Iterable, Sequence
 from raftreg.service import server_description
 from raftreg.service.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
 from zonegw.servers.cloud import GATEWAY, Cloud, Document
-from zonegw.servers.retention import Decision, Point, Policy, decide
+from zonegw.servers.description import description_in
+from zonegw.servers.retention import KEPT, Decision, Point, Policy, decide
 
 # The time of the gateway is known to a second, and those of a group differ.
 _CLOCKS_APART_MAX_S = 60
@@ -42,6 +43,13 @@ class OwnBackups:
         recent = [at for at in whole[:1] if at.root.created_s > since_s and not is_in_future(at.root, now_s)]
         return next(iter([point for point in whole if point.root.id == asked] or recent), None)
 
+    def default_policy(self) -> Policy:
+        """Without a keep option, the periods of the last backup's run hold: a run by hand must not erase the months."""
+        whole = [point.root for point in self.points if not point.flaw]
+        description = description_in(self.images[whole[0].id], whole[0].created_s) if whole else None
+        last, *periods = description.keep if description and description.keep else (0,)
+        return Policy(max(last, KEPT), *periods)
+
     def rotated(self, policy: Policy, current: Point) -> list[Decision]:
         """`current` is the backup of this run, which in a dry run need not exist. It is kept whatever its date."""
         points = self.points if current in self.points else [current, *self.points]
@@ -58,5 +66,5 @@ def own_backups(cloud: Cloud, project: str, server: str, kind: str) -> OwnBackup
 
 
 def to_delete(decisions: Sequence[Decision]) -> list[str]:
-    """Return the images with the oldest first, so that an interrupted run leaves the newest, and its deletion note."""
+    """Return the images with the oldest first, so that an interrupted run leaves the newest."""
     return [image for decision in reversed(decisions) if not decision.keep for image in reversed(decision.images)]

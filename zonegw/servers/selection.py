@@ -59,7 +59,7 @@ class Wanted:
     """The options of a run. `timeout_s` bounds one server's backup, and `deadline_s` all of them."""
 
     selection: Selection
-    policy: Policy
+    policy: Policy | None
     min_age_s: int
     timeout_s: int
     deadline_s: int

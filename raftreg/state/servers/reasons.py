@@ -24,7 +24,7 @@ _LACKS = {
 }
 _RESULTS = {
     "pending": "the backup run of {} has not finished its backup",
-    "backed_up": "the backup run of {} found a backup that is deleted, not registered yet, or in `zonegw parked list`",
+    "backed_up": "the run of {} found a backup that is deleted, forgotten, still queued, or in `zonegw parked list`",
     "skipped": "the backup run of {} skipped it",
     "failed": "its backup failed in the run of {}",
     "excluded": "the backup run of {} excluded it",

@@ -30,9 +30,10 @@ def is_upload(view: View, image: Image) -> bool:
         return False
     mark, is_elsewhere = _mark(image), zone_of(image) != zone_of(earlier[0])
     if not _is_described(image):
-        if is_elsewhere and any(map(_is_described, earlier)):
+        has_descriptions = any(map(_is_described, earlier))
+        if is_elsewhere and has_descriptions:
             return True
-        if not is_elsewhere and _mark(earlier[0]).startswith(mark):  # as each backup of a stopped server
+        if not (is_elsewhere or has_descriptions) and _mark(earlier[0]) == mark:  # as each backup of a stopped server
             return False
     return bool(mark) and any(known.startswith(mark) for known in (*map(_mark, earlier), *_marks(view, row.key)))
 
@@ -55,7 +56,7 @@ def _mark(image: Image) -> bytes:
     properties = image["properties"]
     if not (image["size"] and image["os_hash_value"]):
         return b""
-    mark = hash16(pack((image["os_hash_value"], properties.get(DISK))))[:_DIGEST_BYTES]
+    mark = hash16(pack((image["os_hash_value"], properties.get(DISK, "1/1"))))[:_DIGEST_BYTES]
     if not _is_described(image):
         return mark
     time_s = server_description.time_in(properties[server_description.DESCRIBED], properties["instance_uuid"])

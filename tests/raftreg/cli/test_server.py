@@ -53,7 +53,7 @@ async def test_a_name_finds_all_servers_that_have_it_unless_it_is_an_id(cloud):
     for words, servers in (("web", ["id-1", "id-2"]), ("web --project shop", ["id-2"]), ("id-1", ["id-1"])):
         found = json.loads((await run(cluster, f"server show {words} --json")).out)["servers"]
         assert sorted(one["server"] for one in found if one["backups"] and one["drill"]["passed"]) == servers
-    assert "'mail' has no backup" in (await run(cluster, "server show mail", 1)).err
+    assert "'mail' is unknown" in (await run(cluster, "server show mail", 1)).err
     assert "'web' has no backup" in (await run(cluster, "server forget web", 1)).err
 
 

@@ -151,6 +151,7 @@ def test_an_upload_within_the_hour_or_from_another_zone_does_not_displace_a_desc
     monday = with_data(life, "monday", properties=properties)
     life.now_us -= HOUR_US // 2
     with_data(life, "monday", properties=properties)
+    with_data(life, "monday")
     with_data(life, "converted", zone="lon")
     assert restores_from(life, monday)
 

@@ -35,6 +35,8 @@ async def agree(site, state, image):
 
     async def they_do():
         server = await site.server(state, ID)
+        if (await site.client.servers())["sums"]["applying"]:
+            return False
         return (server["copy"]["uuid"] if server["restorable"] else None) == uuid == (await planned(site)).backup
 
     await site.fra.drained()

@@ -41,7 +41,7 @@ def test_a_point_in_time_takes_the_last_backup_until_then():
 def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
     last = backup(1, copies=["fra"])
     last.properties["server_deleted"] = described(ID, MONDAY_S + 2 * DAY_S)
-    assert chosen(backup(), last).result == chosen(backup(kept="delay")).result == "left out"
+    assert chosen(backup(), last).result == "left out"
     assert chosen(backup(), last, at_s=MONDAY_S + 3 * DAY_S).result == "left out"
     assert (
         chosen(backup(), last, at_s=MONDAY_S + DAY_S).backup == chosen(backup(), last, servers=[ID]).backup == "day 0"
@@ -52,6 +52,8 @@ def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
 
 
 def test_a_server_that_was_asked_for_and_does_not_come_back_is_never_just_left_out():
+    assert chosen(backup(kept="delay")).result == "skipped"
+    assert chosen(backup(kept="delay"), any_copy=True).backup == "day 0"
     too_early = {"at_s": MONDAY_S - 1}
     assert chosen(backup(), **too_early).result == "skipped"
     assert chosen(backup(), servers=[ID], **too_early).result == "failed"
@@ -88,7 +90,7 @@ def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest(
 def test_a_backup_from_before_the_first_description_gets_that_one():
     backups = backup(0, properties={}), backup(1, server(name="first")), backup(2)
     outcome = chosen(*backups, at_s=MONDAY_S)
-    assert (outcome.backup, outcome.name, "its description is that of" in outcome.notes[0]) == ("day 0", "first", True)
+    assert (outcome.backup, outcome.name, "networks come from" in outcome.notes[0]) == ("day 0", "first", True)
 
 
 def test_only_an_administrators_image_can_be_the_backup_of_another_projects_server():

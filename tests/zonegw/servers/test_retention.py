@@ -49,7 +49,7 @@ def test_rotation_keeps_the_newest_good_backups_whatever_has_failed_since(states
 def test_each_decision_has_its_reasons():
     decisions = rotated([image(day) for day in (0.5, 0, -1, -4, -5, -6)], Policy(daily=2, weekly=2, monthly=3))
     assert [(decision.keep, ", ".join(decision.reasons)) for decision in decisions] == [
-        (True, "last 1, daily 2024-10-04, weekly 2024-W40, monthly 2024-10"),
+        (True, "newest, daily 2024-10-04, weekly 2024-W40, monthly 2024-10"),
         (False, "no keep option covers it"),
         (True, "daily 2024-10-03"),
         (True, "monthly 2024-09"),

@@ -47,7 +47,8 @@ def test_options_choose_servers(choice, other):
         (["nightly"], "failed", OURS, None),
         (["nightly", "large"], None, "", "excluded"),
         (["nightly", "large"], "failed", OURS, "excluded"),
-        (["nightly", "large"], "failed", "other", None),
+        (["nightly", "large"], "failed", "other", "excluded"),
+        (["large"], "failed", "other", None),
         (["nightly", NO_BACKUP], "failed", "other", "excluded"),
         ([], None, "", "not_chosen"),
         ([], "not_chosen", "", "not_chosen"),
@@ -80,16 +81,16 @@ def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(stat
         return {"findings": [], "next": None, "level": 6}
 
     findings = Findings(SimpleNamespace(ask=ask, now_s=lambda: 1), NIGHTLY, is_dry=False)
-    for number in range(201):
+    for number in range(51):
         findings.add(server(id=str(number)), "pending")
-    with findings.posting():
+    with findings.posting(is_nightly=True):
         findings.add(server(id="0"), "backed_up")
-    assert posts == [(200, None), (200, None), (1, "ended")]
+    assert posts == [(50, None), (50, None), (1, "ended")]
     assert (findings.has_failed, "may lack the results" in findings.remark) == (has_failed, True)
 
 
-@pytest.mark.parametrize(("line", "policy"), [("", Policy(last=7)), ("--keep-weekly 2", Policy(weekly=2))])
-def test_seven_backups_are_kept_only_without_a_keep_option(line, policy):
+@pytest.mark.parametrize(("line", "policy"), [("", None), ("--keep-weekly 2", Policy(weekly=2))])
+def test_the_default_policy_holds_only_without_a_keep_option(line, policy):
     assert command._policy(main.parser().parse_args(["server", "backup", *line.split()])) == policy
 
 

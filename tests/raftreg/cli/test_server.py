@@ -54,7 +54,7 @@ async def test_a_name_finds_all_servers_that_have_it_unless_it_is_an_id(cloud):
         found = json.loads((await run(cluster, f"server show {words} --json")).out)["servers"]
         assert sorted(one["server"] for one in found if one["backups"] and one["drill"]["passed"]) == servers
     assert "'mail' is unknown" in (await run(cluster, "server show mail", 1)).err
-    assert "'web' has no backup" in (await run(cluster, "server forget web", 1)).err
+    assert "'web' is unknown" in (await run(cluster, "server forget web", 1)).err
 
 
 async def test_from_level_6_on_list_and_show_say_when_the_store_of_the_copy_was_verified(tmp_path, monkeypatch):

@@ -241,13 +241,15 @@ async def make_gateway(directory: Path, kept: Path) -> dict[str, Any]:
             await stage_and_import(zone)
             expected = await found_by(zone)
             with zone.gateway.store.transaction() as txn:
-                txn.put_row("uploads", b"a key", {"uuid": pending["id"]})
-                txn.put_row("garbage", b"another key", {"since_us": 1})
                 txn.put_row("far_garbage", b"a far key", {"zone": "ams"})
                 txn.put_row("deposits", b"their key", {"uuid": pending["id"], "from": "ams", "since_us": 1})
                 txn.put("outside", UUID(pending["id"]).bytes, b"")
                 add_rows_of_deletions(txn, zone.gateway, deleted["id"])
             zone.gateway.machine.blobs.cached.pin(TAKEN, 1, "operator")
+        # A running gateway's garbage collection may remove these rows.
+        with lmdb.open(str(directory / "zone/data/store"), max_dbs=64) as env, env.begin(write=True) as raw:
+            raw.put(b"a key", msgpack.packb({"uuid": pending["id"]}), db=env.open_db(b"uploads", raw, create=False))
+            raw.put(b"another key", msgpack.packb({"since_us": 1}), db=env.open_db(b"garbage", raw, create=False))
         pack_store(directory / "zone" / "data" / "store", kept / "gateway.tar.xz")
         return expected
 

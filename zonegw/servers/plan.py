@@ -25,7 +25,6 @@ from zonegw.servers.offers import Offers
 from zonegw.servers.work import FAILED, SKIPPED, Outcome, ServerError
 
 READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
-_ONLY_RETAINED = "all its backups were deleted, but it may still have run; name its ID to restore a retained copy"
 
 
 @dataclass(frozen=True)
@@ -73,7 +72,7 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     until_s = float("inf") if wanted.at_s is None else wanted.at_s
     candidates = [one for one in series.backups if int(one.created_s) <= until_s]
     if why := _why_left_out(series, wanted):
-        outcome.end(FAILED if wanted.servers else SKIPPED if why == _ONLY_RETAINED else LEFT_OUT, why)
+        outcome.end(FAILED if wanted.servers else LEFT_OUT, why)
         return None
     if not candidates:
         oldest = _moment(series.backups[-1].created_s)
@@ -138,7 +137,7 @@ def _why_left_out(series: Series, wanted: Wanted) -> str | None:
     if deleted_s is not None and (wanted.at_s is None or deleted_s <= wanted.at_s):
         return f"it was deleted on {_moment(deleted_s)}; name its ID to restore it anyway"
     if wanted.at_s is None and not wanted.any_copy and all(one.kept == "delay" for one in series.backups):
-        return _ONLY_RETAINED
+        return "all its backups were deleted; if it still ran, name its ID to restore it from a retained copy"
     return None
 
 

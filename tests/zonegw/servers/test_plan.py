@@ -41,7 +41,7 @@ def test_a_point_in_time_takes_the_last_backup_until_then():
 def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
     last = backup(1, copies=["fra"])
     last.properties["server_deleted"] = described(ID, MONDAY_S + 2 * DAY_S)
-    assert chosen(backup(), last).result == "left out"
+    assert chosen(backup(), last).result == chosen(backup(kept="delay")).result == "left out"
     assert chosen(backup(), last, at_s=MONDAY_S + 3 * DAY_S).result == "left out"
     assert (
         chosen(backup(), last, at_s=MONDAY_S + DAY_S).backup == chosen(backup(), last, servers=[ID]).backup == "day 0"
@@ -52,7 +52,6 @@ def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
 
 
 def test_a_server_that_was_asked_for_and_does_not_come_back_is_never_just_left_out():
-    assert chosen(backup(kept="delay")).result == "skipped"
     assert chosen(backup(kept="delay"), any_copy=True).backup == "day 0"
     too_early = {"at_s": MONDAY_S - 1}
     assert chosen(backup(), **too_early).result == "skipped"

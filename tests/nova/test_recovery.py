@@ -146,7 +146,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
         settled(other, server["id"])
         assert server["image"]["id"] == backups[name]["id"]
         assert console(other, server["id"]).continues(before[name])
-    assert other.results(restore) == dict.fromkeys(ids, "there already") | {"gone": "left out"}
+    assert other.results(restore, 5) == dict.fromkeys(ids, "there already") | {"gone": "left out"}
     assert {one["status"] for one in other.all_servers()} == {"ACTIVE"}, "its owner has started the stopped one"
 
     # Protected again.
@@ -157,7 +157,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     assert stored_bytes(cloud, OTHER) - stored < len(ids) * guest.DISK_BYTES / 10
     until("safe servers", lambda: all(cloud.reported(one["id"]).get("state") == "safe" for one in servers.values()))
     cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force")
-    assert other.results(restore)["web"] == "there already"
+    assert other.results(restore, 5)["web"] == "there already"
     cloud.raftreg(f"server forget {' '.join(one['instance_uuid'] for one in backups.values())}")
     assert "on-volume" in cloud.raftreg("server list --state at_risk", 5), "it had no backup, and is lost"
     cloud.raftreg(f"server forget {first['on-volume']['server']}")

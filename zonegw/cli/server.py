@@ -238,8 +238,7 @@ def _restore(arguments: argparse.Namespace) -> int:
             remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
     else:
         work("servers", Restore(builder).jobs(plan.items))
-    started = [] if arguments.drill else [item for item in plan.items if item.outcome.result != FAILED]
-    if incomplete := sum(item.description.has_data_elsewhere() for item in started if item.description):
+    if incomplete := 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete):
         remarks.append(f"no backup holds the volumes or the vTPM state of {typed_values.counted(incomplete, 'server')}")
     status = _report(arguments, cloud, outcomes, outcomes, remarks) or (EXIT_SKIPPED if incomplete else 0)
     if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):

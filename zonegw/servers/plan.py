@@ -219,6 +219,8 @@ class Plan:
         self.is_alive = cache(self._is_alive)
         self.outcomes: list[Outcome] = []
         self.items: list[Item] = []
+        self.incomplete: list[Outcome] = []
+        """Of the servers whose volumes or vTPM state no backup holds, also if they are restored already."""
         if wanted.is_drill and wanted.zone == cloud.zone:
             raise ConfigError(
                 f"a drill in {cloud.zone} itself would try no copy: log in to the zone that has the copies"
@@ -271,6 +273,8 @@ class Plan:
             if item := choose(series, self._wanted, self._can_read, outcome):
                 outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
                 items.append(item)
+                if item.description and item.description.has_data_elsewhere():
+                    self.incomplete.append(outcome)
         try:
             if problem := cloud.why_unusable(project):
                 was = next((one.description.project for one in items if one.description), None)

@@ -1,5 +1,6 @@
 """The backups that `zonegw server backup` has made of a server, which are the only images that it deletes."""
 
+import re
 from collections.abc import Iterable, Sequence
 
 from raftreg.service import server_description
@@ -16,6 +17,13 @@ def is_in_future(backup: Backup, now_s: float) -> bool:
     return backup.created_s > now_s + _CLOCKS_APART_MAX_S
 
 
+def _is_inherited(image: Document) -> bool:
+    """A server that was rebuilt from a recent backup passes its description on, but not the command's form of name."""
+    base, built_from = image.get("base_image_ref"), image.get(server_description.BUILT_FROM)
+    is_rebuilt = bool(base and built_from and base != built_from)
+    return is_rebuilt and not re.search(r" \d{4}-\d\d-\d\d \d\d:\d\d$", image["name"] or "")
+
+
 class OwnBackups:
     """Tells the command's backups from a tenant's, among the images of one server and type."""
 
@@ -26,7 +34,7 @@ class OwnBackups:
         own: list[Backup] = []
         originals: dict[tuple[str, str], str] = {}
         for backup in reversed(newest_first(map(backup_claimed_by, by_id.values()))):
-            if not server_description.is_current(image := by_id[backup.id], backup.created_s):
+            if not server_description.is_current(image := by_id[backup.id], backup.created_s) or _is_inherited(image):
                 continue
             if original := originals.get(key := (image[server_description.DESCRIBED], backup.disk)):
                 # Without the original, the next run would take the upload for a backup, and delete it.

@@ -108,3 +108,9 @@ def test_two_years_of_irregular_backups_are_kept_as_by_restic_forget(tmp_path):
         kept = [decision for decision in decide(OwnBackups(images).points, Policy(*counts), (), {}) if decision.keep]
         kept = [one for one in kept if keeps_oldest or not all(why.startswith("oldest") for why in one.reasons)]
         assert [decision.created for decision in kept] == [snapshot["time"] for snapshot in group["keep"]], options
+
+
+@pytest.mark.parametrize(("name", "deleted"), [("own", []), ("web scheduled 2024-10-04 00:00", ["0"])])
+def test_a_tenants_backup_stays_although_a_rebuild_has_given_it_a_current_description(name, deleted):
+    rebuilt = image(0, name=name, server_image="base", base_image_ref="backup")
+    assert to_delete(rotated([image(1), rebuilt], Policy(last=1))) == deleted

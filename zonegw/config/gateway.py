@@ -253,6 +253,9 @@ class Config:
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
     """For a small zone: hold the images of a project only from its first request here on, beside those that everyone
     sees and this zone's own. `tenants` are learnt in advance. It needs feature level 4."""
+    hold_public: Annotated[bool, Key("images.hold_public")] = False
+    """Copy the public images of other zones into the default store, so that they boot during a partition. The copies
+    count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence."""
 
     @property
     def projects(self) -> ProjectMap:

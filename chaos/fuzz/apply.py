@@ -23,7 +23,7 @@ from typing import Any, get_args
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
 from raftreg.protocol.wire import pack
-from raftreg.service import findings
+from raftreg.service import findings, public_images
 from raftreg.state import commands, machine, queries
 from raftreg.state.commands import EPOCH_IDS, NUMBER_MAX
 from raftreg.state.image_rules import IMPORTED_STATUSES
@@ -362,6 +362,17 @@ class Fuzzer:
         home, number = self.random.choice(ZONES), self.random.choice(self.numbers)
         more = {"replica": {"origin": home, "keep_s": 9}, "deleted": self.maybe(0.5)} if self.maybe(0.8) else {}
         return {"op": "offer_copy", "zone": zone, "image": image, "number": number, "home": home, **more}
+
+    def set_prefetched(self) -> Document:
+        zone, alias = self.random.choice(ZONES), f"i{self.random.randrange(1, self.next_uuid + 2)}"
+        copy = {"zone": zone, "store": "s", "key": alias + self.random.choice(ZONES), "size": self.size()}
+        location = self.random.choice((copy, copy, copy | {"status": "pending"}, None))
+        return {"op": "set_prefetched", "zone": zone, "uuid": uuid_of(alias), "location": location}
+
+    def report_holdings(self) -> Document:
+        lacking = {self.random.choice(list(public_images.WHY)): self.numbers[-1:]}
+        holdings = {"prefetches": self.maybe(0.5), "held": self.numbers[-3:-1], "lacking": lacking, "replaced": []}
+        return {"op": "report_holdings", "zone": self.random.choice(ZONES), "holdings": holdings}
 
     def begin_epoch(self) -> Document:
         epoch = self.epoch[0] + self.random.choice((0, 1, 1, 2, 100))

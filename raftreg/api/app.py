@@ -21,6 +21,7 @@ from raftreg.api.changes import Changes
 from raftreg.api.console import Console
 from raftreg.api.context import Context
 from raftreg.api.deletions import Deletions
+from raftreg.api.distribution import Distribution
 from raftreg.api.forward import Forwarder
 from raftreg.api.heartbeats import Heartbeats
 from raftreg.api.images import Images
@@ -78,7 +79,7 @@ def build_app(
         Imports(context), Heartbeats(context, relay), Bulk(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
         Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
-        Rules(context), Servers(context), console,
+        Rules(context), Servers(context), Distribution(context), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from raftreg.client.cluster import ClusterRequests
 from raftreg.client.definitions import DefinitionRequests, ProjectPage
+from raftreg.client.distribution import DistributionRequests
 from raftreg.client.feed import FeedRequests
 from raftreg.client.images import History, ImagePage, ImageRequests, Ref
 from raftreg.client.requests import Document, new_key
@@ -44,5 +45,7 @@ def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls
     return certificates.api_client_context(TlsFiles(Path(ca), Path(cert), Path(key)))
 
 
-class Client(ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ServerRequests, ClusterRequests):
+class Client(
+    ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ServerRequests, DistributionRequests, ClusterRequests
+):
     """The client of one registry. Use one per process, in one event loop. Options are those of `Requests`."""

@@ -116,8 +116,14 @@ def zone_of(image: Image) -> str | None:
 
 def holders(image: Image) -> list[str]:
     """Return the zones that can read a disk from the image. An empty one has none."""
-    zones = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
-    return sorted(zones) if image["size"] else []
+    return sorted({at["zone"] for at in _dependable(image)}) if image["size"] else []
+
+
+def _dependable(image: Image) -> list[Mapping[str, Any]]:
+    """Return the active locations, without the prefetched copies that their zones may drop."""
+    keeping = (image["home_zone"], *image.get("replication", {}).get("zones", ()))
+    active = (at for at in image["locations"] if at["zone"] and at["status"] == "active")
+    return [at for at in active if "prefetched" not in at or at["zone"] in keeping]
 
 
 def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
@@ -131,7 +137,7 @@ def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
 
 def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[str]:
     """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it."""
-    home, active = zone_of(image), [at for at in image["locations"] if at["zone"] and at["status"] == "active"]
+    home, active = zone_of(image), _dependable(image)
     stores = {at["store"] for at in active if at["zone"] == home}
     used = [place for store, place in places_of(home or "").items() if place["is_used"] or store in stores]
     ids = {identity for place in used for identity in place["ids"] if identity}

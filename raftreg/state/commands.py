@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any, cast, get_args
 
-from raftreg.service import findings
+from raftreg.service import findings, public_images
 from raftreg.service.recovery_points import DISK_FORM, ORDER_FORM
 from raftreg.state import tables
 from raftreg.state.definitions import check_definition, check_name
@@ -32,11 +32,13 @@ from raftreg.state.image_rules import METADATA_BYTES_MAX as METADATA_BYTES_MAX
 from raftreg.state.image_rules import NAME_CHARS_MAX as NAME_CHARS_MAX
 from raftreg.state.image_rules import (
     NARROW,
+    WITH_PREFETCHED,
     ImageRules,
     check_listed_in,
     check_location_keys,
     check_locations,
     check_new_keys,
+    check_prefetched,
     check_record,
     rules_at,
 )
@@ -199,6 +201,11 @@ check_copies = _list_of(_copy, "a copy", CONFIRMATIONS_MAX)
 _doubts = _whole({
     "problem": or_null(_short), "owners": _list_of(_short, "a project", OWNERS_MAX),
     "kept": _list_of(_number, "a number", SERVERS_MAX),
+})  # fmt: skip
+_base_images = _list_of(_number, "a number", public_images.IMAGES_MAX)
+_holdings = _whole({
+    "prefetches": boolean, "held": _base_images, "replaced": _base_images,
+    "lacking": map_of(dict.fromkeys(get_args(public_images.Why), _base_images), noun="reason"),
 })  # fmt: skip
 
 
@@ -397,6 +404,10 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         ("zone", "backup", "failure"),
     ),
     "set_places": ({"zone": identifier, "places": check_places}, ("zone", "places")),
+    "set_prefetched": (
+        {"zone": identifier, "uuid": uuid, "location": or_null(check_prefetched)}, ("zone", "uuid", "location"),
+    ),
+    "report_holdings": ({"zone": identifier, "holdings": _holdings}, ("zone", "holdings")),
     "begin_epoch": (
         {
             "epoch": integer(2, EPOCH_MAX), "id_floor": or_null(integer(1)),
@@ -422,6 +433,7 @@ NEWER: Mapping[str, int] = {
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
     **dict.fromkeys(("offer_copy", "report_servers", "forget_servers.runs_of"), 6),
+    **dict.fromkeys(("set_prefetched", "report_holdings"), public_images.LEVEL),
     "set_doubts.verified": 6,
     "set_places": 5,
     "record_drill": 5,
@@ -446,6 +458,8 @@ def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
     for op, (own, required) in _OPS.items():
         if NEWER.get(op, 1) <= level:
             fields = {name: check for name, check in own.items() if NEWER.get(f"{op}.{name}", 1) <= level}
+            if level >= public_images.LEVEL:
+                fields.update(WITH_PREFETCHED.get(op, {}))
             known[op] = map_of({**_COMMON, **fields, **of_level.get(op, {})}, required)
     return known
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from raftreg.state.schema import Attributes
@@ -100,12 +101,15 @@ _LOCATION: Mapping[str, Check] = {
     "placed_by": identifier,  # as clients read it; apply sets it
 }
 _location = map_of(_LOCATION, ("zone", "store", "key"))
+_FLAGGED = {**_LOCATION, "prefetched": boolean}  # as clients read it from feature level 6 on
+_flagged_location = map_of(_FLAGGED, ("zone", "store", "key"))
+check_prefetched = map_of({**_FLAGGED, "status": one_of(("active", "pending"))}, ("zone", "store", "key"))
 
 
-def check_locations(value: Any, name: str) -> None:
+def check_locations(value: Any, name: str, check: Check = _location) -> None:
     check_list(value, name, LOCATIONS_MAX)
     for location in value:
-        _location(location, "a location")
+        check(location, "a location")
     if len({location["key"] for location in value}) != len(value):
         raise Invalid(f"{name} names a key twice; every location has a key of its own")
 
@@ -277,10 +281,21 @@ _RECORD: Mapping[str, Check] = {
 }  # fmt: skip
 
 
-def check_record(value: Any, name: str) -> None:
+def check_record(value: Any, name: str, fields: Mapping[str, Check] = _RECORD) -> None:
     """Check an image of a Glance."""
-    check_fields(value, name, _RECORD, ("uuid", *_TIMES))
+    check_fields(value, name, fields, ("uuid", *_TIMES))
     WIDE.check_metadata_size(value.get("properties", {}), value.get("tags", []))
+
+
+_flagged_locations = partial(check_locations, check=_flagged_location)
+_flagged_record = partial(check_record, fields={**_RECORD, "locations": _flagged_locations})
+WITH_PREFETCHED: Mapping[str, Mapping[str, Check]] = {
+    "create_image": {"locations": _flagged_locations},
+    "update_image": {"add_locations": _flagged_locations},
+    "import_image": {"image": _flagged_record},
+    "offer_copy": {"image": _flagged_record},
+}
+"""By op and field, the checks that accept locations with the field `prefetched`."""
 
 
 def check_new_keys(value: Any, name: str) -> None:

@@ -364,7 +364,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
         del image["lost_with"]
     _check_whole(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
-        _check_last_copy(before, image)
+        locations.check_last_copy(before, image)
     if ctx.head.level >= backups.LEVEL and "locations" in changed:
         servers.check_copies(before, image, command.get("actor") or {})
     if image.get("listed_in") != before.get("listed_in"):
@@ -401,7 +401,7 @@ def save_changed(
     """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
-    `like`: see `save_new`.
+    `like`: see `save_new`. With it, no quota holds, and no update conflicts with this change.
     """
     _plan(ctx, command, like or before, image)
     is_import = command["op"] in IMPORT_OPS or like is not None
@@ -508,13 +508,6 @@ def _change_members(members: dict[str, Member], command: UpdateImage, now_us: in
         members[project] = {**old, **fields, "updated_at": now_us}
         changed.append(project)
     return [MEMBER_PREFIX + project for project in changed]
-
-
-def _check_last_copy(before: Image, image: Image) -> None:
-    """Two zones may each remove their copy without knowing of the other's removal."""
-    readable = [any(location["status"] == "active" for location in one["locations"]) for one in (before, image)]
-    if image["status"] in ("active", "deactivated") and readable == [True, False]:
-        raise Refused("last_copy", "that is the last copy of the data which can be read; delete the image instead")
 
 
 def _check_whole(ctx: Context, before: Image, image: Image) -> None:

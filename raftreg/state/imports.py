@@ -385,12 +385,13 @@ def _unmarked(before: Image, zone: str) -> Image:
 def _without_part(view: View, before: Image, zone: str) -> Image:
     image = _unmarked(before, zone)
     image["locations"] = [location for location in before["locations"] if not _is_borrowed_in(zone, location)]
-    if before["locations"] and not image["locations"]:
+    ordinary = [location for location in image["locations"] if "prefetched" not in location]
+    if image["locations"] != before["locations"] and not ordinary:
         raise Refused("last_copy", "another zone has this image too, and no data of its own; copy them there first")
     if others := [name for name in image.get("listed_in", ()) if name != zone]:
         image["listed_in"] = others
     if image["home_zone"] == zone:
-        heirs = [*image.get("imported", ()), *(location["zone"] for location in image["locations"])]
+        heirs = [*image.get("imported", ()), *(location["zone"] for location in ordinary)]
         image["home_zone"] = next((one for one in heirs if one and one != zone and not is_retired(view, one)), zone)
     return image
 
@@ -439,7 +440,7 @@ def unfinished(
         page.append({
             "uuid": row["uuid"], "number": row["number"], "mark": marks.get(zone),
             "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
-            "locations": [location for location in row["locations"] if location["zone"] == zone],
+            "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
         })  # fmt: skip
         if "exported" in row and row["home_zone"] == zone:
             page[-1]["exported"] = True

@@ -56,6 +56,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
     location: Location = {"size": None, "md5": None, "sha512": None, "status": "active", **given}
     placed_by = old.get("placed_by") if old is not None and old["zone"] == location["zone"] else zone
     location.pop("placed_by", None)  # of a location that the sender has read
+    location.pop("prefetched", None)
     if placed_by is not None and placed_by != location["zone"]:
         location["placed_by"] = placed_by
     return location
@@ -70,6 +71,22 @@ def check_right(zone: str | None, location: Location, what: str) -> None:
         f"the copy in zone {location['zone']} can be {what} by a gateway of that zone only, not by one of {zone}",
         key=location["key"], zone=location["zone"],
     )  # fmt: skip
+
+
+def check_last_copy(before: Image, image: Image) -> None:
+    """Refuse to remove the last copy. Two zones may each remove theirs without knowing of the other's removal."""
+    if image["status"] not in _WITH_DATA:
+        return
+    had, has = ([at for at in version["locations"] if at["status"] == "active"] for version in (before, image))
+    if had and not has:
+        raise Refused("last_copy", "that is the last copy of the data which can be read; delete the image instead")
+    stays = [any("prefetched" not in at or at["zone"] == image["home_zone"] for at in copies) for copies in (had, has)]
+    if stays == [True, False]:
+        raise Refused(
+            "last_copy",
+            "all other copies are prefetched, and zones drop those when they need space; copy the image to another "
+            "store first, or delete the image",
+        )
 
 
 def sha512_of(image: Image) -> str | None:

@@ -22,6 +22,7 @@ from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Inv
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
 from raftreg.state.deletions import confirm_deletions
 from raftreg.state.epochs import begin_epoch
+from raftreg.state.holdings import report_holdings
 from raftreg.state.idempotency import once
 from raftreg.state.images import create_image, delete_image, update_image
 from raftreg.state.imports import finish_import, import_image, withdraw_import
@@ -29,6 +30,7 @@ from raftreg.state.levels import raise_level
 from raftreg.state.metadefs import set_metadef
 from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
 from raftreg.state.offers import offer_copy
+from raftreg.state.prefetched import set_prefetched
 from raftreg.state.projects import set_quota
 from raftreg.state.retirement import retire_zone
 from raftreg.state.revocations import revoke_certificates
@@ -247,6 +249,8 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "set_doubts": set_doubts,
     "record_drill": record_drill,
     "report_servers": report_servers,
+    "set_prefetched": set_prefetched,
+    "report_holdings": report_holdings,
     "set_places": set_places,
     "begin_epoch": begin_epoch,
     "raise_level": raise_level,

@@ -48,6 +48,8 @@ def _image_of(command: OfferCopy) -> Image:
         "members": {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()},
     }  # fmt: skip
     image = cast(Image, fields)
+    for location in image["locations"]:
+        location.pop("prefetched", None)
     if image["status"] not in _WITH_DATA or {at["zone"] for at in image["locations"]} != {zone}:
         raise Refused("forbidden", f"zone {zone} can offer only an image with data, and only its own copies of them")
     if "replica" in command:

@@ -1,6 +1,6 @@
 """Projects in apply: the number and size of the images that each owns, and its quota.
 
-The sums are updated with every change of an image. Each copy counts, but those that replication rules have added.
+The sums are updated with every change of an image. Each copy counts, unless a rule or a prefetch has added it.
 """
 
 from __future__ import annotations
@@ -44,11 +44,14 @@ def _owned(image: Image | None) -> tuple[str | None, int]:
 
 
 def charged_copies(image: Image) -> int:
-    """Return how many copies count for the owner's quota. A rule's copy does only if it stands in for the original."""
-    zones = [location["zone"] for location in image["locations"] if location["status"] == "active"]
-    if "replication" not in image or not zones:
-        return len(zones)
-    return max(1, len(zones) - len(image["replication"]["zones"].keys() & zones))
+    """Return how many copies count for the owner's quota. A prefetched copy or a rule's does only if it stands in for
+    the original."""
+    active = [location for location in image["locations"] if location["status"] == "active"]
+    if len(active) <= 1:
+        return len(active)
+    zones = [location["zone"] for location in active if "prefetched" not in location]
+    by_rule = image["replication"]["zones"].keys() & zones if "replication" in image else ()
+    return max(1, len(zones) - len(by_rule))
 
 
 def _add(row: Project, what: Literal["images", "bytes"], more: int, most: int | None) -> None:

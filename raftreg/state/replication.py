@@ -29,6 +29,7 @@ from raftreg.state.schema import (
 )
 from raftreg.state.servers import backups
 from raftreg.state.tables import (
+    HOLDINGS,
     NUMBER_MAX,
     REPLICATION,
     ZONES,
@@ -294,7 +295,8 @@ def check_rows(view: View, images: list[Image]) -> None:
     for image in images:
         for key, share in _shares(image).items():
             wanted[key] = [a + b for a, b in zip(wanted[key], share, strict=True)] if key in wanted else share
-    found = {key: row for key, row in view.scan(REPLICATION, prefix_end(REPLICATION)) if key not in (RULES, PASS)}
+    rows = view.scan(REPLICATION, prefix_end(REPLICATION))
+    found = {key: row for key, row in rows if not key.startswith((RULES, PASS, HOLDINGS))}
     assert found == {key: _packed(sums) for key, sums in wanted.items()}, "the rules' sums do not match the images"
 
 

@@ -20,7 +20,7 @@ from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone,
 from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.sessions import fence
-from raftreg.state.tables import IMAGES, View, image_key, pack, prefix_end, zone_key
+from raftreg.state.tables import IMAGES, View, holdings_key, image_key, pack, prefix_end, zone_key
 from raftreg.state.zones import gateway_row, save_zone
 
 
@@ -71,6 +71,7 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
     zone["retired"] = {"at": ctx.time_us, "new_home": command["new_home"], "next_number": 1}
     # A gateway of the zone that follows the changefeed stops at this change, before its images lose their locations.
     save_zone(ctx, command, zone)
+    ctx.delete(holdings_key(zone["zone"]))
     if ctx.head.format >= backups.LEVEL:
         servers.zone_retired(ctx, zone["zone"])
     for name in zone["gateways"]:

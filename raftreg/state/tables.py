@@ -25,6 +25,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `D` | namespace | metadata definitions of a namespace |
 | `V` | - | all revocations of certificates |
 | `Q` | see `raftreg.state.replication` | replication rules, their sums, the images without their copies |
+| `Qh` | zone | the base images that it has and lacks (`raftreg.state.holdings`) |
 | `Y` | see `raftreg.state.servers` | servers, their sums, the copies that zones keep of deleted images |
 | `H` | number | acts of an image whose change records were compacted, unless its row has them |
 | `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
@@ -74,6 +75,7 @@ EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
 MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 HISTORIES, ENDED_HISTORIES = b"H", b"X"
 REPLICATION, SERVERS = b"Q", b"Y"
+HOLDINGS = REPLICATION + b"h"
 ARCHIVE_FILES, ARCHIVED_NUMBERS, ARCHIVED_UUIDS = b"F", b"N", b"W"
 
 DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWY")
@@ -156,6 +158,10 @@ def block_key(first: int) -> bytes:
 
 def zone_key(zone: str) -> bytes:
     return ZONES + zone.encode()
+
+
+def holdings_key(zone: str) -> bytes:
+    return HOLDINGS + zone.encode()
 
 
 def gateway_key(gateway: str) -> bytes:

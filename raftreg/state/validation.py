@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.state import archived, history, image_rows, kept_acts, replication
+from raftreg.service import public_images
+from raftreg.state import archived, history, holdings, image_rows, kept_acts, replication
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
 from raftreg.state.image_rows import is_compact, unpack_image
@@ -95,6 +96,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     _check_metadefs(view, head)
     replication.check_rows(view, images)
     servers.check_rows(view)
+    holdings.check_rows(view)
     archived.check_rows(view, ((row["number"], row["uuid"]) for row in (*images, *tombstones)))
     assert (view.get(MIGRATION) is not None) == bool(head.raising), (
         "the position of a migration exists without a migration, or is missing"
@@ -126,6 +128,8 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
         versions = image["attribute_versions"].values()
         assert all(1 < version <= image["version"] for version in versions), f"attribute versions of {image['number']}"
         assert image.get("epoch_version", 0) < image["version"], f"epoch version of {image['number']}"
+        zones = [at["zone"] for at in image["locations"] if "prefetched" in at]
+        assert len(set(zones)) == len(zones), f"image {image['number']} has two prefetched copies in one zone"
     return images, tombstones
 
 
@@ -245,12 +249,13 @@ def _check_retirements(view: View, images: list[Image]) -> None:
         assert not any(one["endpoint"] for one in (zone, *zone["gateways"].values())), f"endpoints of retired {name}"
     for _, session in rows(view, SESSIONS):
         assert session["fenced"] or session["zone"] not in retired, f"a session of retired {session['zone']} is live"
+    losers = zones if read_head(view).level >= public_images.LEVEL else retired  # any may drop a prefetched copy
     for image in images:
         for name in retired.keys() & {image["home_zone"], *(location["zone"] for location in image["locations"])}:
             first = retired[name]["next_number"]
             is_to_come = first is not None and image["number"] >= first
             assert is_to_come, f"image {image['number']} names retired zone {name}"
-        assert image.get("lost_with") in (None, *retired), f"image {image['number']} is lost with a zone that goes on"
+        assert image.get("lost_with") in (None, *losers), f"image {image['number']} is lost with a zone that goes on"
 
 
 def _check_epochs(view: View, head: Head) -> None:

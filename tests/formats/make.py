@@ -109,6 +109,8 @@ async def fill(client: Client, peer: Peer) -> None:
     record = {name: drilled[name] for name in ("uuid", "created_at", "updated_at", "status")}
     offered = {"image": record | {"locations": [location("k7", "ams")]}, "number": drilled["number"], "home": None}
     await client.offer_copy("ams", offered)
+    await client.set_prefetched("ams", drilled["uuid"], location("k8", "ams"))
+    await client.report_holdings("ams", {"prefetches": True, "held": [1], "lacking": {"failed": [2]}, "replaced": [2]})
     await client.forget_servers([{"server": "web", "project": "demo"}], runs_of="ams")
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])

@@ -25,6 +25,7 @@ from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX
 from raftreg.service.age_clock import age_now
 from raftreg.service.findings import Finding
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.public_images import Holdings
 from raftreg.state.schema import Project
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
@@ -41,6 +42,7 @@ from zonegw.records import (
     HandshakeAnswer,
     Image,
     ImageReference,
+    Location,
     Metadef,
     OperationResult,
     Place,
@@ -422,6 +424,16 @@ class Uplink:
         """Pass on what this zone's backup runs have found."""
         with _translated():
             await self._client.report_servers(self._config.zone, findings, last_run_us)
+
+    async def set_prefetched(self, uuid: str, location: Location | None) -> None:
+        """Replace or remove this zone's prefetched location. Raises RegistryRefused, also for a deleted image."""
+        with _translated():
+            await self._client.set_prefetched(self._config.zone, uuid, location)
+
+    async def report_holdings(self, holdings: Holdings) -> None:
+        """Replace this zone's report of the base images that it has and lacks."""
+        with _translated():
+            await self._client.report_holdings(self._config.zone, holdings)
 
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""

@@ -149,6 +149,7 @@ const VERBS = {
   delete_image: "deleted",
   import_image: "imported",
   offer_copy: "registered again",
+  set_prefetched: "prefetched copy changed",
   withdraw_import: "withdrawn",
   finish_import: "taken over",
 };

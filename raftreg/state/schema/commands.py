@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict, final
 
 from raftreg.service.findings import Finding
+from raftreg.service.public_images import Holdings
 from raftreg.state.schema.rows import (
     BackupOf,
     Capability,
@@ -72,6 +73,7 @@ class NewLocation(TypedDict):
     sha512: NotRequired[str | None]
     status: NotRequired[LocationStatus]
     placed_by: NotRequired[str]
+    prefetched: NotRequired[bool]
 
 
 class NewMember(TypedDict, total=False):
@@ -346,6 +348,19 @@ class SetPlaces(_Command):
     places: dict[str, list[str] | None]
 
 
+class SetPrefetched(_Command):
+    op: Literal["set_prefetched"]
+    zone: str
+    uuid: str
+    location: NewLocation | None
+
+
+class ReportHoldings(_Command):
+    op: Literal["report_holdings"]
+    zone: str
+    holdings: Holdings
+
+
 class OfferCopy(_Command):
     """The image, its `home` zone and its other fields are as the zone last knew them. `replica` is the
     protection that a rule gave the copy. `deleted`: the zone has seen the image's delete."""
@@ -417,6 +432,8 @@ Command = (
     | RecordDrill
     | ReportServers
     | SetPlaces
+    | SetPrefetched
+    | ReportHoldings
     | BeginEpoch
     | RaiseLevel
     | Atomic

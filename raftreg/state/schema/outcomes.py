@@ -189,6 +189,11 @@ class DoubtsSet(_Revised):
 
 
 @final
+class Reported(_Revised):
+    changed: bool
+
+
+@final
 class CopyOffered(_Revised):
     number: int
 
@@ -240,6 +245,7 @@ Ok = (
     | DoubtsSet
     | DrillRecorded
     | CopyOffered
+    | Reported
     | EpochBegun
     | LevelRaised
     | AtomicDone

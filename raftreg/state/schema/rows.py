@@ -18,7 +18,8 @@ Capability = str | int | bool | None
 class Location(TypedDict):
     """One copy of an image's data. `zone` is None for a store that belongs to no zone; `key` names one image's data.
 
-    `placed_by`: the other zone whose gateway put the copy there, if one did.
+    `placed_by`: the other zone whose gateway put the copy there, if one did. `prefetched`: its zone has fetched it
+    unasked, and may drop it.
     """
 
     zone: str | None
@@ -29,6 +30,7 @@ class Location(TypedDict):
     sha512: str | None
     status: LocationStatus
     placed_by: NotRequired[str]
+    prefetched: NotRequired[bool]
 
 
 class Member(TypedDict):
@@ -116,7 +118,7 @@ class Image(_Attributes):
 
     `attribute_versions`: the version at which each attribute last changed. `epoch_version`: the version at the start of
     the epoch in which the image was last changed; missing in the first epoch. `lost_with`: the zone whose retirement
-    took the last copy of its data.
+    took the last copy of its data, or which has dropped the last one, a prefetched copy.
 
     `listed_in`: the zones whose lists have it; missing: all. Of an image from a Glance: `spelling` is its UUID there,
     if that has capitals; `ownerless`: it had no owner there, so all projects get it by ID while it is `shared`;

@@ -181,7 +181,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("ImageCreate", images.CreateBody.__struct_fields__),
         ("ImageUpdate", images.UpdateBody.__struct_fields__),
         ("Attributes", commands.ATTRIBUTES),
-        ("Location", image_rules._LOCATION),
+        ("Location", image_rules._FLAGGED),
         ("Actor", commands._ACTOR),
         ("Batch", images.BatchBody.__struct_fields__),
         ("IdsRequest", zones.IdsBody.__struct_fields__),
@@ -386,6 +386,11 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     for zone, more in (("ams", {}), ("fra", {}), ("ams", {"op": "retire_zone"})):
         offered = {"image": record, "number": number, "home": None} | more
         await checked("POST", f"zones/{zone}/offers", {"copy": offered}, accept=accept)
+    holdings = {"prefetches": True, "held": [1], "lacking": {"failed": [2]}, "replaced": [2]}
+    for zone in ("ams", "fra", "nowhere"):
+        prefetched = {"uuid": drilled, "location": copies[1] | {"key": "prefetched"}}
+        await checked("POST", f"zones/{zone}/prefetched", prefetched, accept=accept)
+        await checked("PUT", f"zones/{zone}/holdings", {"holdings": holdings}, accept=accept)
     for result in ("failed", "excluded", "good"):
         await checked(
             "POST", "zones/ams/findings", {"findings": [finding(result, result)], "last_run": 1}, accept=accept

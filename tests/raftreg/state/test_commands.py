@@ -94,6 +94,12 @@ GOOD: list[dict[str, Any]] = [
             },
         ],
     },
+    {"op": "set_prefetched", "zone": "fra", "uuid": UUID, "location": {"zone": "fra", "store": "s", "key": "k"}},
+    {
+        "op": "report_holdings",
+        "zone": "fra",
+        "holdings": {"prefetches": True, "held": [1], "lacking": {"failed": [2]}, "replaced": [2]},
+    },
     {"op": "record_drill", "zone": "fra", "backup": "4fa44310-91b3-4000-8000-000000000001", "failure": "no output"},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": ["p"], "kept": [1]}},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": [], "kept": []}, "verified": {"s": 1}},

@@ -1,0 +1,42 @@
+"""Holdings in the state: each zone's last report of the base images that it has and lacks.
+
+A report takes no revision. In the changefeed, each zone's report would go to all others, and no gateway needs them.
+"""
+
+from __future__ import annotations
+
+from raftreg.service.public_images import LEVEL, Holdings
+from raftreg.state.context import Context
+from raftreg.state.queries import get_zone
+from raftreg.state.schema import Reported, ReportHoldings
+from raftreg.state.tables import HOLDINGS, View, holdings_key, pack, prefix_end, read_head, unpack_row
+from raftreg.state.zones import require_zone
+
+
+class Row(Holdings):
+    """A stored report. If `epoch` is not the current one, a restore may have lost later reports."""
+
+    epoch: int
+
+
+def read(view: View, zone: str) -> Row | None:
+    row = view.get(holdings_key(zone))
+    return None if row is None else unpack_row(row)
+
+
+def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
+    """Replace the zone's report."""
+    require_zone(ctx, command["zone"])
+    row: Row = {**command["holdings"], "epoch": ctx.epoch()["epoch"]}
+    if is_changed := row != read(ctx.view, command["zone"]):
+        ctx.put(holdings_key(command["zone"]), pack(row))
+    return {"changed": is_changed, "revision": ctx.head.revision}
+
+
+def check_rows(view: View) -> None:
+    """Raise AssertionError for a report that must not exist."""
+    for key, _ in view.scan(HOLDINGS, prefix_end(HOLDINGS)):
+        zone = get_zone(view, key.removeprefix(HOLDINGS).decode())
+        assert read_head(view).level >= LEVEL, "there are holdings before their feature level"
+        assert zone is not None, "an unknown zone has holdings"
+        assert "retired" not in zone, f"retired zone {zone['zone']} has holdings"

@@ -1,0 +1,54 @@
+"""Prefetched copies in apply: a zone registers data that it has fetched unasked, and may drop when it needs the space.
+
+A zone has at most one such location of an image. It is no user's change, so it needs no live home zone, costs no quota
+and conflicts with no update. An update or an offer that names its key makes it an ordinary location.
+"""
+
+from __future__ import annotations
+
+from raftreg.service import public_images
+from raftreg.state import images, locations
+from raftreg.state.context import Context, Refused
+from raftreg.state.image_rules import LOCATIONS_MAX
+from raftreg.state.schema import Image, Location, NewLocation, Reported, SetPrefetched
+from raftreg.state.zones import require_zone
+
+
+def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
+    """Replace or remove the zone's prefetched location of an image."""
+    zone, given = command["zone"], command["location"]
+    require_zone(ctx, zone)
+    packed, before = images.find_image(ctx, {"uuid": command["uuid"]}, None)
+    old = next((at for at in before["locations"] if at["zone"] == zone and "prefetched" in at), None)
+    new = None if given is None else _checked(ctx, before, zone, given)
+    if new == old or (old is None and not _takes_another(before, zone)):
+        return {"changed": False, "revision": ctx.head.revision}
+    replaced = [new if at is old else at for at in before["locations"]] if old else [*before["locations"], new]
+    image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
+    image["locations"] = [at for at in replaced if at is not None]
+    if not image["locations"]:
+        image.setdefault("lost_with", zone)
+    elif new is not None and new["status"] == "active":
+        image.pop("lost_with", None)
+    images.save_changed(ctx, command, packed, before, image, ["locations"], keeps_date=True, like=before)
+    return {"changed": True, "revision": ctx.head.revision}
+
+
+def _checked(ctx: Context, image: Image, zone: str, given: NewLocation) -> Location | None:
+    """Return the location to store, or None if the zone has these data as an ordinary one. Raises Refused."""
+    same_key = next((at for at in image["locations"] if at["key"] == given["key"]), None)
+    if given["zone"] != zone or (same_key and same_key["zone"] != zone):
+        raise Refused("forbidden", f"a prefetched copy of zone {zone} can name data in that zone only")
+    if image["status"] not in ("active", "deactivated") or "without_data" in image:
+        raise Refused("invalid", f"image {image['uuid']} has no data, so it can't have a prefetched copy")
+    if same_key and "prefetched" not in same_key:
+        return None
+    new = next(at for at in locations.added(ctx, image, [given], None) if at["key"] == given["key"])
+    locations.check_data(image, image | {"locations": [*image["locations"], new]})
+    return new | {"prefetched": True}
+
+
+def _takes_another(image: Image, zone: str) -> bool:
+    is_by_rule = "replication" in image and zone in image["replication"]["zones"]
+    is_needed = is_by_rule or all(at["status"] != "active" for at in image["locations"])
+    return len(image["locations"]) < (LOCATIONS_MAX if is_needed else public_images.LOCATIONS_MAX)

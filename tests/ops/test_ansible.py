@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -71,13 +72,13 @@ def ansible(directory, program, *arguments, cwd=None):
     )  # fmt: skip
 
 
-def played(directory, inventory):
+def played(directory, inventory, version="2"):
     """Run RENDER for an inventory of fresh machines, unless it gives them another `inspected`."""
     playbook = deb.add_collection(directory) / "playbooks" / "render.yml"
     playbook.write_text(RENDER)
     (directory / "package/DEBIAN").mkdir(parents=True)
     (directory / "package/DEBIAN").chmod(0o755)
-    control = "Package: raftreg\nVersion: 2\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
+    control = f"Package: raftreg\nVersion: {version}\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
     (directory / "package/DEBIAN/control").write_text(control)
     subprocess.run(["dpkg-deb", "--build", directory / "package", directory], check=True, capture_output=True)
     inventory = copy.deepcopy(inventory)
@@ -159,6 +160,7 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     assert [peer.name for peer in peers.values()] == ["10-0-0-2", "a.example", "true"]
     assert all(peer.declared and peer.raft_peers["a.example"] == "[fd00::1]:9590" for peer in peers.values())
     assert [host for host, gateway in gateways.items() if gateway.group] == ["ams1", "ams2", "ams3", "ams_4"]
+    assert all(gateway.hold_public is True for gateway in gateways.values())
     assert gateways["ams_4"].group.copies == 3
     assert (gateways["oslo"].zone, gateways["oslo"].advertise) == ("no", "https://[fd00::2]:9293")
     assert gateways["fra1"].auth.keystone.url == "https://keystone.fra.example:5000/v3"
@@ -176,6 +178,30 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     ]
     rule = raftreg_main.parser().parse_args(["rule", "set", *cloud["rules"]["gold"], "--", "gold"])
     assert (rule.tags, rule.to_zones, rule.exact) == ([AWKWARD[2:], "-x"], ["no"], True)
+
+
+@RENDERS
+@pytest.mark.release
+def test_only_zones_that_began_with_this_release_hold_the_public_images(tmp_path):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["all"]["vars"]["raftreg_secrets"] = str(tmp_path / "secrets")
+    hosts = inventory["raftreg_gateways"]["hosts"]
+
+    def settings_after(run, version):
+        done = played(tmp_path / run, inventory, version)
+        assert done.returncode == 0, done.stdout[-3000:]
+        gateways = json.loads((tmp_path / run / "rendered.json").read_text())["gateways"]
+        tables = {host: tomllib.loads(gateway["toml"])["images"] for host, gateway in gateways.items()}
+        return {host: table["hold_public"] for host, table in tables.items() if "hold_public" in table}
+
+    assert settings_after("first", "0.3.0") == {}
+    hosts["ams4"] = {"ansible_host": "10.0.1.4", "raftreg_zone": "ams"}
+    hosts["lon1"] = {"ansible_host": "10.0.3.1", "raftreg_zone": "lon"}
+    assert settings_after("upgraded", "0.4.0") == {"lon1": True}
+    hosts["lon2"] = {"ansible_host": "10.0.3.2", "raftreg_zone": "lon"}
+    hosts["lon1"]["raftreg_gateway_settings"] = {"images": {"hold_public": False}}
+    hosts["fra1"]["raftreg_gateway_settings"] = {"images": {"hold_public": True}}
+    assert settings_after("edited", "0.4.0") == {"lon1": False, "lon2": True, "fra1": True}
 
 
 @RENDERS

@@ -95,12 +95,29 @@ def test_settings_and_files_arrive_as_they_were_written(tmp_path):
     numbers = [0, -1, 10**6, 2**43, 0.5, 1e-9, True]
     settings = {"policy": {text: text for text in texts}, "a.b": numbers, "rows": [{"in": {"deep": [{}]}}], "empty": {}}
     file = "  first\n---\nkind: Secret\n\n\t{{ x }} é\n\n"
-    values = {"zone": {"settings": settings | {"images": {"stale_reads": None}}, "files": {"1.0": file}}}
+    unset = {"stale_reads": None, "hold_public": None}
+    values = {"zone": {"settings": settings | {"images": unset}, "files": {"1.0": file}}}
     data = rendered(tmp_path, AMS, values)["ConfigMap/r-gateway"]["data"]
     found = tomllib.loads(data["r-gateway-0.toml"])
     # As JSON, since 1 == 1.0.
     assert json.dumps({key: found[key] for key in settings}, sort_keys=True) == json.dumps(settings, sort_keys=True)
     assert (found["images"], data["1.0"]) == ({"listen": "0.0.0.0:9292"}, file)
+
+
+@pytest.mark.parametrize(
+    ("tag", "images", "expected"),
+    [
+        ("", {}, "if-new"),
+        ("0.30.1", None, "if-new"),
+        ("0.3.0", {}, None),
+        ("", {"hold_public": False}, False),
+        ("", {"hold_public": True}, True),
+    ],
+)
+def test_the_database_decides_on_public_images_unless_the_values_do(tmp_path, tag, images, expected):
+    objects = rendered(tmp_path, AMS, {"image": {"tag": tag}, "zone": {"settings": {"images": images}}})
+    files = objects["ConfigMap/r-gateway"]["data"].values()
+    assert [tomllib.loads(text)["images"].get("hold_public") for text in files] == [expected] * 3
 
 
 def test_only_the_pods_whose_files_have_changed_restart(tmp_path):

@@ -100,6 +100,16 @@ def test_init_is_repeated_with_the_expired_token_of_a_release_that_left_no_recor
     assert "can't be compared" in said(zonegw, "init", "--join", foreign, status=2)
 
 
+@pytest.mark.parametrize("edited", ["", "hold_public = false"])
+def test_a_new_zone_holds_the_public_images_and_a_repeated_init_leaves_the_setting(token, file, edited):
+    said(zonegw, "init", "--join", token)
+    assert load(file).hold_public is True
+    (file.parent / ".initialised").unlink()
+    file.write_text(file.read_text().replace("hold_public = true", edited))
+    assert "nothing was changed" in said(zonegw, "init", "--join", token)
+    assert load(file).hold_public is False
+
+
 def test_init_sets_every_port(token: str, file: Path) -> None:
     ports = dict(zip(("", "interzone-", "monitoring-", "group-raft-", "group-api-"), free_ports(5), strict=True))
     options = [f"--{name}listen=127.0.0.1:{port}" for name, port in ports.items()]
@@ -108,6 +118,7 @@ def test_init_sets_every_port(token: str, file: Path) -> None:
     made = load(file)
     found = (made.listen, made.interzone_listen, made.monitoring_listen, made.group.raft_listen, made.group.api_listen)
     assert ([port for _, port in found], made.advertise) == ([*ports.values()], "https://127.0.0.1:443")
+    assert made.hold_public == "if-new"
 
 
 def test_init_makes_a_zone_that_learns_its_projects(token: str, file: Path) -> None:

@@ -226,7 +226,8 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
     keys += [name for name, rows in values.items() if isinstance(rows, list)]
     keys += [f"registry.{key}" for key in values["registry"] if key != "endpoints"]
-    keys.remove("images.stale_reads")  # no option sets it, and earlier releases didn't write it
+    # No option sets these, and earlier releases didn't write them.
+    keys = [key for key in keys if key not in ("images.stale_reads", "images.hold_public")]
     if other := [key for key in keys if find(found, key) != find(values, key)]:
         raise _exists(file, f"with other values of {', '.join(other)}")
     if not _holds(file.parent / _TLS["ca"], invitation.ca):
@@ -265,6 +266,8 @@ def _values(
         "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
     }
     values["images"]["stale_reads"] = True
+    # A gateway of a group may be joining an existing zone.
+    values["images"]["hold_public"] = "if-new" if arguments.group_raft_listen else True
     for name, table in carried.values.items():
         values[name] = values[name] | table if name in values else table
     if arguments.tls_cert:

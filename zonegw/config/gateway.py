@@ -253,9 +253,12 @@ class Config:
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
     """For a small zone: hold the images of a project only from its first request here on, beside those that everyone
     sees and this zone's own. `tenants` are learnt in advance. It needs feature level 4."""
-    hold_public: Annotated[bool, Key("images.hold_public")] = False
+    hold_public: Annotated[
+        bool | Literal["if-new"], Key("images.hold_public"), Meta(description='true, false or "if-new"')
+    ] = False
     """Copy the public images of other zones into the default store, so that they boot during a partition. The copies
-    count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence."""
+    count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence.
+    "if-new" means true if the zone's database was created by release 0.4.0 or later."""
 
     @property
     def projects(self) -> ProjectMap:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 from uuid import UUID
 
-from zonegw.database import zone_end
+from zonegw.database import origin, zone_end
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
 from zonegw.errors import RegistryFull, RegistryRefused
@@ -150,6 +150,7 @@ class Sessions:
             session = Session(str(self._new_uuid()), 1)
             with self._store.transaction() as txn:
                 self._queue.save_session(txn, session)
+                origin.note_new(txn)
         return session
 
     async def _fill_pool(self, session: Session) -> None:

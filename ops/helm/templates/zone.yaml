@@ -21,6 +21,14 @@
 {{- $_ := set $api . (printf "%s.%s:9391" . (include "raftreg.domain" $set)) }}
 {{- end }}
 
+{{- /* Not in values.yaml: --reuse-values would leave it out, and releases before 0.4.0 refuse the key. */}}
+{{- $settings := deepCopy (ternary $values.settings (omit $values.settings "group") $isGroup) }}
+{{- $images := $settings.images | default dict }}
+{{- $isEarlier := regexMatch "^v?0\\.[0-3]($|[^0-9])" (toString .Values.image.tag) }}
+{{- if and (not $isEarlier) (kindIs "map" $images) (not (hasKey $images "hold_public")) }}
+{{- $_ := set $settings "images" (set $images "hold_public" "if-new") }}
+{{- end }}
+
 {{- $files := deepCopy $values.files }}
 {{- range $pod := $pods }}
 {{- /* data_dir is below the top of the volume, which belongs to root. */}}
@@ -36,7 +44,6 @@
   "name" $pod "authority" "/etc/zonegw/group-authority" "directory" "/var/lib/zonegw/group"
   "raft_listen" (print $any ":9390") "api_listen" (print $any ":9391") "raft_peers" $raft "api_peers" $api) }}
 {{- end }}
-{{- $settings := ternary $values.settings (omit $values.settings "group") $isGroup }}
 {{- $text := include "raftreg.configuration" (dict "part" "zone" "own" $own "settings" $settings) }}
 {{- $_ := set $files (print $pod ".toml") $text }}
 {{- end }}

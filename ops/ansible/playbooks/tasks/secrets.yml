@@ -3,6 +3,10 @@
   ansible.builtin.file: {path: "{{ item }}", state: directory, mode: "0700"}
   loop: "{{ [cloud.secrets] + cloud.zones.values() | map(attribute='secrets') | list }}"
 
+- name: Note the new zones, which hold the public images
+  ansible.builtin.copy: {content: "", dest: "{{ item }}/hold-public", force: false, mode: "0600"}
+  loop: "{{ cloud.zones.values() | selectattr('holds_public') | map(attribute='secrets') | list }}"
+
 - name: Make the authority of the registry, and the certificates of the peers
   ansible.builtin.command:
     argv: "{{ ['raftreg', 'init', cloud.secrets ~ '/registry', '--declared'] + cloud.peer_options }}"

@@ -151,7 +151,11 @@ class _Plan:
                 f"{other[0]} has release {self._seen[other[0]]['version']}, and {package['package']} is "
                 f"{package['version']}. Run raftreg.cloud.upgrade first, or name the package that the machines have."
             )
-        zones = {zone: self._zone(zone, hosts) for zone, hosts in by_zone.items() if self._seen.keys() & set(hosts)}
+        zones = {
+            zone: self._zone(zone, hosts) | {"holds_public": self._holds_public(zone, hosts, package["version"])}
+            for zone, hosts in by_zone.items()
+            if self._seen.keys() & set(hosts)
+        }
         stores = [f"/var/lib/raftreg/{_name(host)}/store/data.mdb" in self._seen.get(host, ()) for host in self._peers]
         is_empty = self._seen.keys() >= set(self._peers) and not any(stores)
         rules = self._cloud.get("rules", {})
@@ -302,6 +306,14 @@ class _Plan:
             zone["login"]["ca_file"] = "/etc/zonegw/keystone-ca.pem"
         return zone
 
+    def _holds_public(self, zone: str, hosts: list[str], version: str) -> bool:
+        """The default of images.hold_public. secrets.yml records it for a new zone, before it makes the certificate."""
+        if re.match(r"0\.[0-3]\.", version):  # these releases refuse the key
+            return False
+        has_certificate = (self._secrets / "registry/gateways" / f"{zone}-1").exists()
+        is_new = not has_certificate and not any(self._seen[host]["gateway"] for host in hosts if host in self._seen)
+        return is_new or (self._secrets / "zones" / zone / "hold-public").exists()
+
     def _gateway(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
         given = self._given[host]
         files = [_checked(file, f"{host}: raftreg_gateway_files") for file in given.get("gateway_files", {})]
@@ -351,6 +363,8 @@ class _Plan:
             "images": {"listen": self._at(host, OWN_IMAGES), "tls_cert": None},
             "interzone": {"listen": self._at(host, OWN_INTERZONE)},
         }  # fmt: skip
+        if zone["holds_public"]:
+            defaults["images"]["hold_public"] = True
         if login := zone.get("login"):
             account = {"url": login["url"], "user": zone["user"], "project": "service", "ca_file": login.get("ca_file")}
             defaults["auth"]["methods"].append("keystone")

@@ -1,0 +1,19 @@
+"""Whether the zone's database was created by release 0.4.0 or later.
+
+A rendered Helm chart can't distinguish a new zone from an upgraded zone. The database can, and a group shares it.
+"""
+
+from zonegw.config.gateway import Config
+from zonegw.database.store import Txn
+
+_ROW = b"origin.holds_public"
+
+
+def note_new(txn: Txn) -> None:
+    """Call it in the transaction that creates the database's first session."""
+    txn.put_row("meta", _ROW, True)
+
+
+def holds_public(config: Config, txn: Txn) -> bool:
+    """The effective `images.hold_public`. Don't cache it: "if-new" becomes true shortly after the first start."""
+    return txn.get("meta", _ROW) is not None if config.hold_public == "if-new" else config.hold_public

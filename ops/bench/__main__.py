@@ -76,7 +76,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--days", type=partial(_at_least, 2), help="of the real server in dedup (default 7)")
     parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="of the image in its work night (default 1024)")
     parser.add_argument("--backups", type=partial(_at_least, 150), help="in its work sweep (default 3000)")
-    parser.add_argument("--compression", choices=("zstd", "zlib"), help="in its work compression (default zlib)")
+    parser.add_argument(
+        "--compression", choices=("zstd", "zlib"), help="in its works compression and rollout (default zlib)"
+    )
     parser.add_argument("--images", type=partial(_at_least, 10_000), help="in the part state (default 20000)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")

@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from ops.bench import programs, report
-from ops.bench.dedup import debian, memory, night, run, s3, series, sweep
+from ops.bench.dedup import debian, memory, night, rollout, run, s3, series, sweep
 from ops.bench.targets import Cost, Figures, Target
 from ops.measure.stream_client import MIB
 from ops.soak import images
@@ -118,3 +118,13 @@ async def test_a_sweep_is_counted_at_both_sizes_and_with_a_change_of_leader() ->
 async def test_random_data_take_their_size_in_the_work_on_memory() -> None:
     await memory.measure(figures := Figures(), 40, 3)
     assert ratios(figures)["random data: stored"] == pytest.approx(1, abs=0.02)
+
+
+@pytest.mark.release
+@pytest.mark.needs("qemu-img")
+async def test_a_rollout_sends_what_a_build_adds_only_to_an_edge_that_deduplicates(disks: debian.Disks) -> None:
+    for name, build in zip((debian.BASE, debian.NEW_SERVER), debian.BUILDS, strict=True):
+        (disks.directory / f"{name}.qcow2").rename(disks.directory / f"{build}.qcow2")
+    sent = await rollout.measure(disks, "zlib")
+    for form in ("uncompressed", "zlib"):
+        assert sent[form, "updated"].to_deduplicating < MIB < 4 * MIB < sent[form, "updated"].to_plain

@@ -4,6 +4,7 @@ run          the size of a run, and its works
 night        a further backup and its copy, in S3
 sweep        the requests of a sweep, with few backups and with many
 series       a week of a real server beside restic, and what compressed qcow2 costs
+rollout      the bytes on the link for two builds of a real base image
 memory       peak memory beside a plain gateway
 backup       the costs of one backup and its copy
 debian       builds the real disks

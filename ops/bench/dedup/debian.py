@@ -1,4 +1,4 @@
-"""Real disks of a Debian server, which `debian.sh` builds once below .run/soak, and their snapshots."""
+"""Real Debian disks, which `debian.sh` and `builds.sh` build once below .run/soak, and their snapshots."""
 
 import os
 import zlib
@@ -13,14 +13,14 @@ from ops.soak.images import made_once
 
 WEEK, UPGRADE_DAY = 7, 3
 BASE, NEW_SERVER = "base", "new"
-_SCRIPT = Path(__file__).with_suffix(".sh")
+BUILDS = ("release", "updated")
 # With their Debian packages.
 _BUILDERS = {"debootstrap": "debootstrap", "mke2fs": "e2fsprogs", "qemu-img": "qemu-utils", "unshare": "util-linux"}
 
 
 @dataclass(frozen=True)
 class Disks:
-    """A directory with NAME.qcow2 for BASE, NEW_SERVER and each day from 1 on. Methods raise Missing."""
+    """A directory with NAME.qcow2 for BASE, NEW_SERVER and each day from 1 on, or for BUILDS. Methods raise Missing."""
 
     directory: Path
 
@@ -41,14 +41,24 @@ class Disks:
 def disks(days: int) -> Disks:
     """The disks of at least so many days. Raises Missing if they don't exist, and this machine can't build them."""
     days = max(days, WEEK)
+    return _built(f"debian-disks-{days}", f"{days} days of a Debian server", "debian.sh", str(days), str(UPGRADE_DAY))
+
+
+def builds() -> Disks:
+    """A base image before and after its updates. Raises Missing, as `disks` does."""
+    return _built("debian-builds", "two Debian base images", "builds.sh")
+
+
+def _built(name: str, what: str, script_name: str, *arguments: str) -> Disks:
+    script = Path(__file__).with_name(script_name)
 
     def build(directory: Path) -> None:
         needs = [f"the package {package}" for name, package in _BUILDERS.items() if program(name) is None]
         needs += ["root, to mount them"] if os.geteuid() else []
         if needs:
             raise Missing(f"the first run builds Debian disks, and for that it needs {' and '.join(needs)}")
-        setup.say(f"building {days} days of a Debian server in .run/soak; that takes some minutes, and Debian's mirror")
+        setup.say(f"building {what} in .run/soak; that takes some minutes, and Debian's mirror")
         apart = ("unshare", "--mount", "--pid", "--kill-child")
-        programs.run([*apart, "bash", _SCRIPT, str(days), str(UPGRADE_DAY)], cwd=str(directory))
+        programs.run([*apart, "bash", script, *arguments], cwd=str(directory))
 
-    return Disks(made_once(f"debian-disks-{days}-{zlib.crc32(_SCRIPT.read_bytes()):08x}", build))
+    return Disks(made_once(f"{name}-{zlib.crc32(script.read_bytes()):08x}", build))

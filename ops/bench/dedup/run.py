@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from ops.bench.dedup import debian, memory, night, series, sweep
+from ops.bench.dedup import debian, memory, night, rollout, series, sweep
 from ops.bench.targets import Figures
 
 
@@ -33,9 +33,14 @@ async def _compression(figures: Figures, size: Size) -> None:
     await series.measure_compression(figures, await asyncio.to_thread(debian.disks, size.days), size.compression)
 
 
+async def _rollout(_figures: Figures, size: Size) -> None:
+    await rollout.measure(await asyncio.to_thread(debian.builds), size.compression)
+
+
 WORKS: dict[str, Callable[[Figures, Size], Awaitable[None]]] = {
     "series": _series,
     "compression": _compression,
+    "rollout": _rollout,
     "night": lambda figures, size: night.measure(figures, size.disk_mib, size.turns),
     "sweep": lambda figures, size: sweep.measure(figures, size.backups),
     "memory": lambda figures, size: memory.measure(figures, size.large_mib, size.at_once),
@@ -45,7 +50,7 @@ WORKS: dict[str, Callable[[Figures, Size], Awaitable[None]]] = {
 async def measure(figures: Figures, size: Size, works: Sequence[str]) -> None:
     """Run the named works, or else all. The error of one is recorded, and the others still run."""
     for name, work in WORKS.items():
-        if name not in works if works else not size.days and work in (_series, _compression):
+        if name not in works if works else not size.days and work in (_series, _compression, _rollout):
             continue
         print(f"  {name} ...", flush=True)
         began = time.monotonic()

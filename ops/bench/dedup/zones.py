@@ -91,6 +91,14 @@ class Zone:
         found = self._api.ask("GET", f"/v2/images?id={Path(image).name}")["images"]
         return any(f"{self.name}.{STORE}" in one.get("stores", "").split(",") for one in found)
 
+    def copy(self, image: str) -> None:
+        """Copy an image of another zone into STORE, and wait until it is there."""
+        query = f"/v2/images?id={Path(image).name}&status=active"
+        wait(lambda: bool(self._api.ask("GET", query)["images"]), f"the image in {self.name}")
+        order = {"method": {"name": "copy-image"}, "stores": [f"{self.name}.{STORE}"]}
+        self._api.ask("POST", f"{image}/import", order)
+        wait(lambda: self.has_copy(image), f"the copy in {self.name}")
+
     def status(self) -> Any:
         return self._api.ask("GET", "/zonegw/v1/status")
 

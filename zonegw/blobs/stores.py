@@ -7,7 +7,7 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -15,10 +15,10 @@ from typing import Any, cast
 
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
-from zonegw.blobs.dedup.known import Known, Relatives, known_from
+from zonegw.blobs.dedup.known import Candidates, Known, Relatives, known_from
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import KINDS, PackStore, Place
-from zonegw.blobs.dedup.parents import may_build_on, parents_of, relatives_of
+from zonegw.blobs.dedup.parents import latest_build, may_build_on, parents_of, relatives_of
 from zonegw.blobs.ledger import manifests
 from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
@@ -176,9 +176,13 @@ class OwnStores:
         async with known_from(self.pack_stores[name], self.scratch, parents, relatives) as known:
             yield known
 
-    def relatives(self, name: str, owner: str | None, server: str | None) -> Iterable[list[tuple[str, bytes]]]:
-        """The entries of `Relatives` for an image in a store."""
-        return () if self._rows is None else relatives_of(self._rows, name, owner, server)
+    def relatives(self, name: str, owner: str | None, server: str | None) -> Candidates:
+        """The candidates of `Relatives` for an image in a store."""
+        if self._rows is None:
+            return ()
+        if server:
+            return relatives_of(self._rows, name, owner, server)
+        return partial(latest_build, self._rows, self.zone, name, owner)
 
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str

@@ -2,7 +2,7 @@
 
 import logging
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -13,7 +13,7 @@ from zonegw.blobs.dedup.layout import ROW, Index, Slots, Span
 from zonegw.blobs.dedup.manifest import Manifest, chunks_of
 from zonegw.blobs.dedup.matching import Entries, Part, Source, parts_of
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
-from zonegw.blobs.dedup.samples import SAMPLE_BYTES
+from zonegw.blobs.dedup.samples import SAMPLE_BYTES, split
 from zonegw.blobs.dedup.scratch import Tables, on_disk
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import series
@@ -57,12 +57,15 @@ _CLOSEST = (
     " CROSS JOIN relatives USING (number) GROUP BY number ORDER BY count(*) DESC, number LIMIT 1"
 )
 
+Candidates = Iterable[list[tuple[str, bytes]]] | Callable[[list[bytes], Container[str]], tuple[str, str] | None]
+"""For a server, the entries of a series with their samples, some at a time. For a build, `parents.latest_build`."""
+
 
 class Relatives(NamedTuple):
-    """Images that become parents if the new one has their samples. `entries` are those of a series with their samples,
-    some at a time. `admit` takes a UUID and a key, and returns whether the new image may build on them from now on."""
+    """Images that become parents if the new one has their samples. `admit` takes a UUID and a key, and returns
+    whether the new image may build on them from now on."""
 
-    entries: Iterable[list[tuple[str, bytes]]]
+    candidates: Candidates
     admit: Callable[[str, str], Awaitable[bool]]
 
 
@@ -76,6 +79,8 @@ class Known:
         # The position at which each became a parent.
         self._since: dict[Manifest, int] = {}
         self._trusted: set[Manifest] = set()
+        # The keys of the parents, and of the relatives that were refused.
+        self._tried: set[str] = set()
         self._relatives_count = self._adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
         # Of the packs that are not trusted: the slots that can be read; None until that is known.
@@ -83,6 +88,7 @@ class Known:
         self._position = self._spans = self._searchable = 0
 
     async def add_parent(self, key: str) -> None:
+        self._tried.add(key)
         try:
             if (parent := await Manifest.open(self._pack_store, key)) is not None:
                 self._next_pages[parent] = bisect_right(parent.description.ends, self._position - _AHEAD_BYTES)
@@ -95,8 +101,11 @@ class Known:
     # Relatives.
 
     async def learn_relatives(self) -> None:
-        for entries in self._relatives.entries if self._relatives else ():
-            await on_disk(self._note_samples, entries)
+        if callable(candidates := self._relatives.candidates if self._relatives else ()):
+            self._adoptions_left = _ADOPTIONS_MAX
+        else:
+            for entries in candidates:
+                await on_disk(self._note_samples, entries)
 
     def _note_samples(self, entries: list[tuple[str, bytes]]) -> None:
         """Of images with the same sample, the first keeps it."""
@@ -105,27 +114,33 @@ class Known:
             self._relatives_count += 1
             number = self._relatives_count.to_bytes(_NUMBER_BYTES)
             self._tables.run("INSERT INTO relatives VALUES (?, ?)", number, entry)
-            records += [samples[at : at + SAMPLE_BYTES] + number for at in range(0, len(samples), SAMPLE_BYTES)]
+            records += [sample + number for sample in split(samples)]
         if records:
             self._tables.run(_ADD_SAMPLES, b"".join(sorted(records)), SAMPLE_BYTES + _NUMBER_BYTES, SAMPLE_BYTES)
             self._adoptions_left = _ADOPTIONS_MAX
 
     async def _adopt(self, parts: list[Part]) -> bool:
         """Whether a relative with samples among the new chunks has become a parent."""
-        unknown = b"".join(part.digest[:SAMPLE_BYTES] for part in parts if not isinstance(part, Span))
-        while self._relatives and self._adoptions_left and (entry := await on_disk(self._take_closest, unknown)):
+        unknown = [part.digest for part in parts if not isinstance(part, Span)]
+        while self._relatives and self._adoptions_left and (relative := await self._closest(self._relatives, unknown)):
             self._adoptions_left -= 1
-            uuid, key = series.image_of(entry)
+            uuid, key = relative
+            self._tried.add(key)
             if await self._relatives.admit(uuid, key):
                 await self.add_parent(key)
                 await self.advance(0)
                 return True
         return False
 
-    def _take_closest(self, samples: bytes) -> str | None:
+    async def _closest(self, relatives: Relatives, digests: list[bytes]) -> tuple[str, str] | None:
+        if callable(relatives.candidates):
+            return relatives.candidates(digests, self._tried)
+        return await on_disk(self._take_closest, b"".join(digest[:SAMPLE_BYTES] for digest in digests))
+
+    def _take_closest(self, samples: bytes) -> tuple[str, str] | None:
         for number, entry in self._tables.run(_CLOSEST, samples, SAMPLE_BYTES):
             self._tables.run("DELETE FROM relatives WHERE number = ?", number)
-            return str(entry)
+            return series.image_of(entry)
         return None
 
     # The table.

@@ -13,6 +13,7 @@ from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Damaged, Entry, in_thread
 from zonegw.blobs.dedup.layout import HOLE, Description, Run, Slots, Span
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
+from zonegw.blobs.dedup.samples import BuildSampler
 
 # A download holds two windows. Those of all downloads share a budget, unless each is down to the smallest.
 _WINDOWS_BYTES, _WINDOW_MIN_BYTES, _WINDOW_MAX_BYTES = 8 << 20, 96 << 10, 4 << 20
@@ -134,6 +135,15 @@ class Manifest:
         async with aclosing(self._windows([(start, self.size if end is None else end)])) as windows:
             async for window in windows:
                 yield [entry for _, span, _, _ in window for entry in map(Entry, span.digests, span.sizes)]
+
+    async def build_samples(self) -> bytes:
+        """The samples of the image as a build. Only indexes are read."""
+        sampler = BuildSampler(self.description)
+        async with aclosing(self._windows([(0, self.size)])) as windows:
+            async for window in windows:
+                for placed in window:
+                    sampler.add(placed.span)
+        return sampler.samples()
 
     def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`."""

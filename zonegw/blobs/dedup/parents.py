@@ -4,11 +4,12 @@ They are the project's own, or can be downloaded by every project. So neither th
 anything about the data of another project.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Any
 
+from zonegw.blobs.dedup import samples
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.ledger import manifests, owners, series
 from zonegw.database.catalogue import Catalogue, key_of
@@ -22,6 +23,8 @@ _OF_SERVER, _OF_PROJECT = 2, 3
 _SEARCHED_MAX = 32
 # A week's backups of a thousand servers. Their samples take up to 20 MiB of a temporary table.
 _RELATIVES_MAX, _RELATIVES_AT_ONCE = 8192, 128
+# Of the builds with one sample. The latest may be deactivated, or have lost its data.
+_OF_SAMPLE = 4
 
 
 def entries_of(manifest: Description) -> list[str]:
@@ -32,6 +35,20 @@ def entries_of(manifest: Description) -> list[str]:
     return [series.entry(name, manifest.created_us or 0, manifest.image, manifest.id) for name in sorted(names)]
 
 
+def is_unsampled_build(txn: Txn, store: str, key: str) -> bool:
+    """Whether the manifest is only in its project's series. A sampled build has at least the sample for its name."""
+    row = manifests.get(txn, key)
+    return row is not None and len(row.entries) == 1 and manifests.is_written(txn, store, key)
+
+
+def index_build(txn: Txn, store: str, key: str, of_build: bytes) -> None:
+    """Add an unsampled build to the series of its samples. Its row lists the entries, so any release removes them."""
+    if is_unsampled_build(txn, store, key) and (row := manifests.get(txn, key)):
+        entries = [series.with_sample(sample, row.entries[0]) for sample in samples.split(of_build)]
+        series.add(txn, entries)
+        manifests.change(txn, key, entries=row.entries + entries)
+
+
 def family_of(manifest: Description) -> str:
     """See `ledger.users`."""
     return series.name(manifest.store, manifest.owner, manifest.server or manifest.image)
@@ -39,13 +56,14 @@ def family_of(manifest: Description) -> str:
 
 def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> list[str]:
     """The keys of the server's nearest images in the store, and of its base image if it was rebuilt since; else of its
-    base image and the project's nearest. An interrupted copy also has its checkpoint."""
+    base image and the project's nearest. A build also has the nearest build that was stored under its name, and an
+    interrupted copy has its checkpoint."""
     owner, properties = image.get("owner"), image.get("properties") or {}
 
-    def nearest(count: int, server: str | None) -> list[tuple[str, str]]:
+    def nearest(count: int, in_series: str) -> list[tuple[str, str]]:
         """Images with lost data don't count: some of their chunks may be left, or none."""
         chosen = []
-        for found in islice(series.around(read, series.name(store, owner, server), image["created_at"]), _SEARCHED_MAX):
+        for found in islice(series.around(read, in_series, image["created_at"]), _SEARCHED_MAX):
             if may_build_on(read, zone, store, owner, *found):
                 chosen.append(found)
                 if not (count := count - (not _is_lost(read, owner, *found))):
@@ -56,7 +74,7 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
     base: list[str] = []
     with suppress(ValueError):  # no UUID
         base = _stored(read, zone, store, owner, base_ref)
-    if (server := properties.get("instance_uuid")) and (near := nearest(_OF_SERVER, server)):
+    if (server := properties.get("instance_uuid")) and (near := nearest(_OF_SERVER, series.name(store, owner, server))):
         last = _usable(read, near[0][0], owner)
         if (
             last is not None
@@ -65,17 +83,19 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
         ):
             base = []
     else:
-        near = nearest(_OF_PROJECT, None)
+        near = nearest(_OF_PROJECT, of_project := series.name(store, owner, None))
+        if not server and (name := image.get("name")):
+            near += nearest(1, series.with_sample(samples.of_name(name), of_project))
     begun = manifests.checkpoint(read, store, image["uuid"])
     return list(dict.fromkeys(base + [key for _, key in near] + ([begun.key] if begun else [])))
 
 
 def relatives_of(
-    rows: Callable[[], Txn], store: str, owner: str | None, server: str | None
+    rows: Callable[[], Txn], store: str, owner: str | None, server: str
 ) -> Iterator[list[tuple[str, bytes]]]:
     """For the first image of a server: the project's latest entries with their samples, some at a time. The server may
     have been restored from one of them."""
-    if not server or series.latest(rows(), series.name(store, owner, server), None, 1):
+    if series.latest(rows(), series.name(store, owner, server), None, 1):
         return
     before = None
     for _ in range(_RELATIVES_MAX // _RELATIVES_AT_ONCE):
@@ -83,6 +103,22 @@ def relatives_of(
             return
         before = found[-1][0]
         yield found
+
+
+def latest_build(
+    rows: Callable[[], Txn], zone: str, store: str, owner: str | None, digests: Iterable[bytes], tried: Container[str]
+) -> tuple[str, str] | None:
+    """UUID and key of the project's latest build that has a sample among these chunks, except for the `tried` keys."""
+    read, of_project = rows(), series.name(store, owner, None)
+    by_creation = {
+        entry.partition(".")[2]
+        for sample in set(samples.eligible(digests))
+        for entry, _ in series.latest(read, series.with_sample(sample, of_project), None, _OF_SAMPLE)
+    }
+    for uuid, key in map(series.image_of, sorted(by_creation, reverse=True)[:_SEARCHED_MAX]):
+        if key not in tried and may_build_on(read, zone, store, owner, uuid, key):
+            return uuid, key
+    return None
 
 
 def may_build_on(read: Txn, zone: str, store: str, project: str | None, uuid: str, key: str) -> bool:

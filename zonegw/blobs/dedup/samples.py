@@ -3,16 +3,28 @@
 Nova does not say which backup a server was restored from, so only the data can. An image's chunks have come with
 several uploads: its base, other servers, its own earlier days. Those of each upload are sampled densely at first, and
 then ever more thinly: from any of them, the next sample is at most an eighth further.
+
+An image without a server is a *build*. Its samples are keys of an index, so the next build finds it among any number of
+images.
 """
 
 import heapq
+import re
+from collections.abc import Iterable
+from hashlib import blake2b
 
-from zonegw.blobs.dedup.layout import upload_of
+from zonegw.blobs.dedup.chunks import ZEROS
+from zonegw.blobs.dedup.layout import Description, Span, upload_of
 
 SAMPLE_BYTES = 6
 # Where there are more, those stay that stand for the most chunks.
 _SAMPLES_MAX = 128
 _GAP_MIN_CHUNKS, _GAP_DIVISOR = 4, 8
+# Only chunks whose digest begins with a lower byte are samples of builds. So an upload looks up one new chunk in eight.
+_ELIGIBLE_BELOW = 32
+# Each sample of a build is a row: 40 to 80 for 1 GiB, and at most 150 for 1 TiB.
+_BUILD_GAP_DIVISOR = 4
+_DATES_AND_PUNCTUATION = re.compile(r"(\d{4}[-._]\d\d[-._]\d\d|\d{6,})[-._:\d]*|[\W_]")
 
 
 class Sampler:
@@ -38,3 +50,38 @@ class Sampler:
 
     def samples(self) -> bytes:
         return b"".join(sorted({sample for _, sample in self._taken}))
+
+
+class BuildSampler:
+    """Takes the chunks of a build in their order. It samples all chunks, and separately the chunks that the build has
+    added to the store, which distinguish it from earlier builds."""
+
+    def __init__(self, manifest: Description) -> None:
+        self._upload, self._taken = bytes.fromhex(manifest.id), {of_name(manifest.name or "")}
+        # The eligible chunks so far, and the number of the next one to take.
+        self._all, self._added = [0, 1], [0, 1]
+
+    def add(self, span: Span) -> None:
+        for sample in eligible(span.digests):
+            for counts in (self._all, self._added) if upload_of(span.pack) == self._upload else (self._all,):
+                counts[0] += 1
+                if counts[0] == counts[1]:
+                    counts[1] += max(1, counts[1] // _BUILD_GAP_DIVISOR)
+                    self._taken.add(sample)
+
+    def samples(self) -> bytes:
+        return b"".join(sorted(self._taken))
+
+
+def eligible(digests: Iterable[bytes]) -> list[bytes]:
+    """The samples that builds with these chunks may have."""
+    return [digest[:SAMPLE_BYTES] for digest in digests if digest[0] < _ELIGIBLE_BELOW and digest != ZEROS]
+
+
+def of_name(name: str) -> bytes:
+    """The sample for a build's name. "Debian 12 (20260101)" and "debian-12" have the same."""
+    return blake2b(_DATES_AND_PUNCTUATION.sub("", name.lower()).encode(), digest_size=SAMPLE_BYTES).digest()
+
+
+def split(samples: bytes) -> list[bytes]:
+    return [samples[at : at + SAMPLE_BYTES] for at in range(0, len(samples), SAMPLE_BYTES)]

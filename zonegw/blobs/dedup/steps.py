@@ -7,7 +7,7 @@ import msgspec
 
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.dedup.pack_store import PackStore
-from zonegw.blobs.dedup.parents import entries_of, family_of, may_build_on, parents_of
+from zonegw.blobs.dedup.parents import entries_of, family_of, index_build, may_build_on, parents_of
 from zonegw.blobs.ledger import arrivals, manifests, series
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Ask, Handlers, Step
@@ -135,7 +135,8 @@ class ManifestSteps:
                 raise LeaseLost
             image, row = self._catalogue.get(txn, arrival["uuid"]), manifests.get(txn, key := step.ticket.key)
             assert row is not None
-            if step.samples and image is not None:
+            index_build(txn, step.store, key, step.samples)
+            if step.samples and image is not None and image["properties"].get("instance_uuid"):
                 series.put_samples(txn, series.name(step.store, image["owner"], None), row.entries, step.samples)
             manifests.change(txn, key, verified_us=step.verified_us, is_listed=step.is_listed)
             if row.family and step.uploads is not None:

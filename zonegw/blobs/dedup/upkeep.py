@@ -10,6 +10,8 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.full_pass import FullPass
 from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.parents import index_build, is_unsampled_build
 from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.steps import IsAccounted, NoteSuspects
 from zonegw.blobs.dedup.sweep import Sweep
@@ -19,7 +21,7 @@ from zonegw.blobs.steps import Ask
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError
-from zonegw.stores.interface import is_container
+from zonegw.stores.interface import is_container, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -34,6 +36,8 @@ _PASS_OBJECTS_PER_S = 200
 # After this time a leader looks once whether a store without the setting has manifests that the database has lost.
 # Swift's lists are taken to lag by no more.
 _DISCOVER_S = 600.0
+# Between searches for builds without samples. Each reads all rows of manifests, and only the first usually finds any.
+_SAMPLE_PERIOD_S = 3600.0
 
 
 class Upkeep:
@@ -105,6 +109,7 @@ class Upkeep:
         async with asyncio.TaskGroup() as group:
             group.create_task(writer(self._repair, store, repair))
             group.create_task(writer(self._sweep, store, repair))
+            group.create_task(writer(self._sample, store))
 
     async def _until_used(self, name: str) -> None:
         look_at = time.monotonic() + _DISCOVER_S
@@ -168,6 +173,22 @@ class Upkeep:
             seen = None if has_more or sweeper.is_waiting else chores
             self._problems[name], self._done[name] = sweeper.sweep.problem, -1 if seen is None else seen
             due_at = time.monotonic() + self._database.limits.lost_data_check_s
+
+    async def _sample(self, store: KeptStore) -> None:
+        """Index the builds that an earlier release has stored, or whose rows a full pass has restored."""
+        await asyncio.sleep(LOOK_S)
+        while True:
+            async for key in store.keys(manifests.keys):
+                if is_key(key) and is_unsampled_build(self._database.read(), store.name, key):
+                    began = time.monotonic()
+                    with suppress(GatewayError, OSError):  # sweeps and the repair report what can't be read
+                        self._check_mounted(store.name)
+                        if (manifest := await Manifest.open(store.pack_store, key)) is not None:
+                            samples = await manifest.build_samples()
+                            with self._database.transaction() as txn:
+                                index_build(txn, store.name, key, samples)
+                    await asyncio.sleep(_REST * (time.monotonic() - began))
+            await asyncio.sleep(_SAMPLE_PERIOD_S)
 
     def _check_mounted(self, name: str) -> None:
         if self._own.is_absent(name):

@@ -19,7 +19,7 @@ from zonegw.blobs.dedup.layout import Description, Span
 from zonegw.blobs.dedup.matching import Bytes, Entries, Part, size_of
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.pages import Pages
-from zonegw.blobs.dedup.samples import Sampler
+from zonegw.blobs.dedup.samples import BuildSampler, Sampler
 from zonegw.blobs.dedup.scratch import Draft, on_disk
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.database.store import free_bytes
@@ -103,6 +103,7 @@ class _Writer:
     ) -> None:
         self._pack_store, self._directory, self._description, self._known = pack_store, directory, description, known
         self._options, self._sampler = options, Sampler()
+        self._build_sampler = None if description.server else BuildSampler(description)
         self._pages = Pages(Draft(directory, bytes.fromhex(description.id)))
         # The last pack is being filled. One more may be on its way to the store.
         self._packs: deque[Draft] = deque()
@@ -223,6 +224,8 @@ class _Writer:
                     self._begin_pack()
             self._pages.add(span)
             self._sampler.add(span.pack, *span.digests)
+            if self._build_sampler:
+                self._build_sampler.add(span)
         self._pages.draft.flush()
         for pack in self._packs:
             if added := pack.slots - before.get(pack.id, 0):
@@ -283,7 +286,7 @@ class _Writer:
         description = self._description
         description.sha512 = sha512
         self._stored_bytes += await self._pages.draft.store(self._pack_store, description)
-        samples = self._sampler.samples() if description.server else b""
+        samples = (self._build_sampler or self._sampler).samples()
         return Written(description.size, md5, sha512, self._stored_bytes, samples, self._sampler.uploads())
 
     async def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Series: the written manifests of one server, or of one project, in the order of their images' creation.
+"""Series: the written manifests of one server, of one project, or of its builds with one sample, in order of creation.
 
 Entries are keys in the table `meta`. They say where to look for chunks, not who may use them. The value is true, or
 in a project's series the image's samples (`dedup.samples`).
@@ -16,6 +16,12 @@ _ENTRIES = b"dedup.series."
 
 def name(store: str, project: str | None, server: str | None) -> str:
     return blake2b(pack((store, project, server)), digest_size=8).hexdigest()
+
+
+def with_sample(sample: bytes, of_project: str) -> str:
+    """The name of a project's series, or an entry of it, for the builds that have this sample."""
+    project, dot, rest = of_project.partition(".")
+    return f"sample-{project}{sample.hex()}{dot}{rest}"
 
 
 def entry(series: str, created_us: int, uuid: str, key: str) -> str:

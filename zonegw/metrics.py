@@ -19,6 +19,8 @@ _GAUGES = {
     "queue_oldest_seconds": "Age of the oldest pending write",
     "parked": "Parked writes",
     "quarantined": "Records that could not be processed and are set aside",
+    "public_images_held": "Public images that boot in this zone during a partition",
+    "public_images_lacking": "Public images that don't, without hidden and superseded builds",
     "images_lacking_data": "Images whose data are missing in this zone",
     "tasks_failed": "Background tasks that failed and are started again",
     "ids_on_hand": "Image numbers on hand",

@@ -66,7 +66,7 @@ class CachedPages:
     def _renew(self) -> object:
         """Drop all pages if anything has changed; returns the present version."""
         images = self._images
-        version = images.store.version(), images.policy.version, images.protections.version
+        version = images.predecessors.version(), images.policy.version, images.protections.version
         if version != self._version:
             self._pages.clear()
             self._version, self._size_bytes = version, 0

@@ -62,6 +62,7 @@ IMAGE_PROPERTIES: dict[str, dict[str, Any]] = {
     "os_glance_v1_id": read_only(["null", "integer"], "The image number: the integer ID of the Images API v1"),
     "os_glance_home_zone": read_only(["null", "string"], "Zone that can change the image while the registry is away"),
     "os_glance_listed_in": read_only("string", "Zones that list the image, separated by commas; missing: all"),
+    "os_glance_predecessor_of": read_only("string", "The newer build that has this name, while its data are missing"),
     "os_glance_importing_to_stores": read_only("string", "Stores to which the data are being imported"),
     "os_glance_failed_import": read_only("string", "Stores for which the last import failed"),
     "os_glance_parked": read_only("boolean", "True if the registry refused the image: only this zone has it"),
@@ -200,6 +201,8 @@ def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
     if plain_in is None or image.get("parked"):
         shown["os_glance_parked"] = bool(image.get("parked"))
     shown |= {name: image[name] for name in IMPORT_STATE if name in image}
+    if "os_glance_predecessor_of" in image:
+        shown["os_glance_predecessor_of"] = image["os_glance_predecessor_of"]
     if image["locations"]:
         shown["stores"] = ",".join(sorted({store_name(location) for location in image["locations"]}))
     return shown

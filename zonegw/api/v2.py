@@ -155,7 +155,7 @@ class ImagesV2:
 
     async def locations(self, request: web.Request) -> web.Response:
         """Where the data are, for services that read them directly: Cinder asks for each volume from an image."""
-        image = self.images.find_committed(identity(request), request.match_info["id"])
+        image = self.images.find_bootable(identity(request), request.match_info["id"])
         self.images.policy.require("fetch_image_location", identity(request), image)
         return json_response(self.data.by_reference(image))
 

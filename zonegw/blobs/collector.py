@@ -131,6 +131,7 @@ class Collector:
         """What the registry says of the data. Those that it gives to an image leave the table."""
         texts = {key: key.decode(errors="replace") for key in keys}
         unsent = {text for text in texts.values() if self._garbage.is_unsent(text)}
+        unsent |= {text for key, text in texts.items() if self._garbage.is_spare(self._store.read(), key)}
         asked = [text for text in texts.values() if text not in unsent and is_valid(text)]
         standings: dict[str, Standing] = {}
         if _REGISTRY in away:

@@ -16,9 +16,10 @@ from typing import Protocol
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, fates, owners, trash
-from zonegw.blobs.retention import GROUNDS, Evidence
+from zonegw.blobs.predecessors import Predecessors
+from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import replicas
+from zonegw.database import prefetched, replicas
 from zonegw.database.quarantine import concerns_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -56,11 +57,13 @@ async def each_row(
 class Deletions:
     """`confirmations` by image number."""
 
-    def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
+    def __init__(
+        self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry, predecessors: Predecessors
+    ) -> None:
         self._db, self._store, self._catalogue, self._own = db, db.store, db.catalogue, own
         self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
         self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
-        self._feed, self._wake = db.feed_state, asyncio.Event()
+        self._feed, self._wake, self._predecessors = db.feed_state, asyncio.Event(), predecessors
         registry.on_link_change(lambda _is_up: self.ask())
 
     # In the transaction of a metadata change.
@@ -68,7 +71,10 @@ class Deletions:
     def image_deleted(self, txn: Txn, image: Image, *, by_stranger: bool = False) -> None:
         """Move the image's data of this zone to the trash, or list them as garbage if no delay is configured. A second
         call for the same image changes nothing."""
+        self._predecessors.image_deleted(txn, image)
         here = [location for location in image["locations"] if location["zone"] == self._zone]
+        if not here and prefetched.get(txn, image["uuid"]):  # the registry may not know that the copy is gone
+            self.confirm(txn, image["number"])
         # An operator can register locations with any key. No store has data under others than data keys.
         own = [location for location in here if is_valid(location["key"]) and owners.owns(txn, image, location)]
         if here and not own:  # they are of an image that was made of this one, or this one never had them
@@ -184,8 +190,10 @@ class Deletions:
     def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image, *, is_confirmed: bool) -> None:
         self._own.misses += standing == "successor_missing" != trash.standing_of(trashed)
         trashed = self._trash.set_standing(txn, trashed, standing, found)
-        if not retention.reasons(self._trash.evidence(trashed, is_confirmed=is_confirmed)):
+        if not (reasons := retention.reasons(self._trash.evidence(txn, trashed, is_confirmed=is_confirmed))):
             self.purge(txn, trashed, GROUNDS[standing])
+        elif reasons == [Reason.PREDECESSOR]:
+            self._trash.postpone(txn, trashed, self._limits.deletions_look_s)
         elif standing == "live" and (image := self._catalogue.registered(txn, found["uuid"])):
             named = {at["key"] for at in image["locations"]}
             if replicas.may_be_last(image, self._zone) and all(at["key"] in named for at in found["locations"]):

@@ -19,6 +19,7 @@ class Reason(Enum):
     LAST_COPY = "last copy", "a newer backup is here, or its server is given up or forgotten"
     SUCCESSOR_MISSING = "last readable copy", "the data of a newer backup are found in this zone"
     UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired (feature level 6)"
+    PREDECESSOR = "predecessor", "the data of the next build with its name have arrived"
     RETENTION_PERIOD = "retention period", "it has passed"
     UNCONFIRMED = "delete not confirmed", "the registry can be reached"
     SHARED = "shared object", "no other image or zone may use it"
@@ -29,12 +30,14 @@ class Reason(Enum):
 
 class Evidence(NamedTuple):
     """What is known of some data. `left_s` remain of their retention period. `is_confirmed`: the registry can be asked
-    whether an image has them, or can't know of them. `is_shared`: their object may have another user."""
+    whether an image has them, or can't know of them. `is_shared`: their object may have another user.
+    `is_predecessor`: their image stands in for a newer build."""
 
     standing: Standing
     left_s: float = 0
     is_confirmed: bool = True
     is_shared: bool = False
+    is_predecessor: bool = False
 
 
 _RETAINING: Mapping[Standing, Reason] = {
@@ -49,6 +52,7 @@ GROUNDS: Mapping[Standing, str] = {
     "superseded": "the image was deleted, and this zone has another backup of its server",
     "given_up": "all backups of its server were deleted, or the server was forgotten",
     "unneeded": "the image was deleted, and no rule sends its server's backups here any more",
+    "spare": "it was prefetched and has given up its space; a permanent copy exists",
 }
 """The only standings that permit a deletion, each as the log states it."""
 
@@ -61,6 +65,8 @@ def reasons(evidence: Evidence, waived: Collection[Reason] = ()) -> list[Reason]
     found = []
     if evidence.standing not in GROUNDS:
         found.append(_RETAINING.get(evidence.standing, Reason.UNDECIDED))
+    if evidence.is_predecessor:
+        found.append(Reason.PREDECESSOR)
     if evidence.left_s > 0:
         found.append(Reason.RETENTION_PERIOD)
     if not evidence.is_confirmed:

@@ -7,7 +7,7 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -32,6 +32,8 @@ from zonegw.stores.opening import opened
 from zonegw.stores.part_memory import PartMemory
 
 logger = logging.getLogger(__name__)
+
+GiveWay = Callable[[list[str], int, str], Awaitable[bool]]
 
 
 class OwnStores:
@@ -67,6 +69,7 @@ class OwnStores:
         }
         # By store without files, why it has refused the last write.
         self._refusals: dict[str, str] = {}
+        self._give_way: GiveWay | None = None
         self._rows: Callable[[], Txn] | None = None
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
@@ -123,6 +126,18 @@ class OwnStores:
     def gateways(self) -> list[str]:
         """The names of a group's gateways, this one first; none at a single gateway."""
         return []
+
+    def on_lack(self, give_way: GiveWay) -> None:
+        """`give_way(stores, size, key)` returns whether bytes are being freed in these stores for a write."""
+
+        async def for_files(store: FilesystemStore, size: int, key: str) -> bool:
+            is_over_quota = store.room() == store.max_bytes - store.used_bytes
+            same_disk = [other.name for other in self.files() if other.device == store.device]
+            return await give_way([store.name] if is_over_quota else same_disk, size, key)
+
+        self._give_way = give_way
+        for store in self.files():
+            store.on_full(partial(for_files, store))
 
     def lacks_room(self) -> bool:
         return any(store.lacks_room() for store in self.files())
@@ -206,6 +221,8 @@ class OwnStores:
         except StorageFull as error:
             if not isinstance(store, FilesystemStore):
                 self._refusals[store.name] = f"the last write was refused: {error}"
+                if self._give_way is not None:  # for the client's next attempt
+                    await self._give_way([store.name], size or 1, key)
             raise
         self._refusals.pop(store.name, None)
         return stored

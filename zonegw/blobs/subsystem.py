@@ -19,6 +19,7 @@ from zonegw.blobs.last_copies import LastCopies
 from zonegw.blobs.leases import Jobs, Leases
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.mounts import Mounts
+from zonegw.blobs.predecessors import Predecessors
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.client import InterzoneClient
@@ -29,11 +30,12 @@ from zonegw.blobs.steps import Ask, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
-from zonegw.database import level
+from zonegw.database import former_names, level
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
 from zonegw.database.subsystem import Database
+from zonegw.records import Image
 from zonegw.subsystem import Problems, Subsystem, Tasks
 
 
@@ -55,9 +57,11 @@ class MachineBlobs:
         self.link = Link(client, own.shared, Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits)
         self.transfers = RunningTransfers(name, own, client, limits)
         self.findings = Findings(config.scrub.bytes_per_s)
-        self.cached = CachedImages(
-            store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
-        )
+
+        def find(uuid: str) -> Image | None:
+            return catalogue.get(rows(), uuid) or former_names.retained(rows(), uuid)
+
+        self.cached = CachedImages(store, find, Quarantine(store, limits, now_us), now_us)
         receiver = Receiver(self.link, own, self.cached.find, siblings)
         self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, limits)
         for files in own.files():
@@ -90,7 +94,8 @@ class Blobs(Subsystem):
         self.scrub_throughput = Throughput(db, own, self.scrub, self.cache)
         self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()), self.scrub.trust)
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
-        self.deletions = Deletions(db, ledger, own, registry)
+        self.predecessors = Predecessors(db, own, self.cache)
+        self.deletions = Deletions(db, ledger, own, registry, self.predecessors)
         self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
         evidence.on_news(db, own, registry, self.last_copies.ask)

@@ -18,7 +18,7 @@ from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import overlay, replicas
+from zonegw.database import overlay, prefetched, replicas
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
@@ -150,7 +150,7 @@ class UnconfirmedDeletes:
     def _overdue(self, txn: Txn, key: bytes) -> Held | None:
         """An image whose time in the trash is over."""
         trashed = self._trash.get(txn, uuid_text(key))
-        if trashed is None or retention.reasons(self._trash.evidence(trashed)):
+        if trashed is None or retention.reasons(self._trash.evidence(txn, trashed)):
             return None
         if self._catalogue.get(txn, uuid_text(key)) is not None:
             return None
@@ -165,7 +165,7 @@ class UnconfirmedDeletes:
         zone = self._own.zone
         here = [one for one in at if one["zone"] == zone and keys.is_valid(one["key"])]
         own = [one for one in here if self._is_kept_for(txn, image, one["key"])]
-        has_copy = any(one["zone"] not in (None, zone) and one["status"] == "active" for one in at)
+        has_copy = any(one["zone"] not in (None, zone) and prefetched.is_permanent(image, one) for one in at)
         is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, one["key"]) for one in own))
         is_protected = replicas.is_protected(image, zone) and not is_in_trash
         left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.keep_s(image, zone))

@@ -1,16 +1,19 @@
 """`zonegw cache`: image data of other zones that are cached in this one."""
 
 import argparse
+import json
+from pathlib import Path
 from typing import Any
 
 from rich.filesize import decimal
 
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
+from zonegw.cli.connection import PIECE_BYTES, Commands, add_noun, add_verb, ask, configured, exchange, moment, show
 
 _EXAMPLES = """\
   zonegw cache list
   zonegw cache pin 0b1c2d3e-0000-4000-8000-00000000000a      keep its data in this zone
+  zonegw cache pin 0b1c2d3e-0000-4000-8000-00000000000a --file debian.raw
   zonegw cache unpin 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw cache prefetch 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw cache evict 0b1c2d3e-0000-4000-8000-00000000000a
@@ -29,7 +32,9 @@ def add(commands: Commands) -> None:
     for name, text in _VERBS.items():
         verb = add_verb(verbs, name, text, _change)
         verb.add_argument("image", metavar="IMAGE", help="UUID")
-        verb.set_defaults(verb=name)
+        verb.set_defaults(verb=name, file=None)
+        if name == "pin":
+            verb.add_argument("--file", type=Path, help="take the data from this file, if they match the image's hash")
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -44,7 +49,27 @@ def _list(arguments: argparse.Namespace) -> int:
     return show(arguments, document, table)
 
 
+def _seed(arguments: argparse.Namespace) -> int:
+    size = arguments.file.stat().st_size if arguments.file.is_file() else ""  # a pipe has none
+    path, directory = f"/cache/{arguments.image}/file?size={size}", configured(arguments).data_dir
+    with (
+        arguments.file.open("rb") as file,
+        exchange(directory, "PUT", path, iter(lambda: file.read(PIECE_BYTES), b"")) as answer,
+    ):
+        document = json.load(answer)
+    if "error" in document:
+        raise RuntimeError(document["error"])
+    outcome = (
+        "it has a copy in this zone already"
+        if document["state"] == "stored"
+        else "the file matches its hash, and this zone holds it now"
+    )
+    return show(arguments, document, f"image {document['image']}: {outcome}")
+
+
 def _change(arguments: argparse.Namespace) -> int:
+    if arguments.file is not None:
+        return _seed(arguments)
     document = ask(arguments, "POST", f"/cache/{arguments.image}/{arguments.verb}")
     return show(arguments, document, _outcome(arguments.verb, document))
 

@@ -16,6 +16,7 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import lmdb
@@ -31,6 +32,7 @@ from zonegw.cli.connection import (
     add_config,
     add_verb,
     add_witness,
+    ask,
     configured,
     configured_peer,
     moment,
@@ -66,6 +68,7 @@ EXAMPLES = """examples:
   zonegw recover --config zonegw.toml
   zonegw version
 """
+_NAMED_MAX = 10
 _HELP = grouped_help(
     repair=("parked", "data", "leader", "rejoin", "recover"), debugging=("quarantine", "queue", "id", "version")
 )
@@ -166,7 +169,21 @@ def _status(arguments: argparse.Namespace) -> int:
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
         print(f"zonegw: {endpoint} does not answer: {cause}", file=sys.stderr)
         return EXIT_FAILED
+    if chosen and (document.get("public_images_held") or document.get("public_images_lacking")):
+        with suppress(RuntimeError):  # only the operator socket names images
+            document["public_images"] = ask(arguments, "GET", "/public-images")
+            _add_public_images(table, document["public_images"])
     return show(arguments, document, table)
+
+
+def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
+    for image in details["lacking"][:_NAMED_MAX]:
+        instead = "; its predecessor is here" if image["predecessor"] else ""
+        table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}{instead}")
+    for name in details["equal_names"][:_NAMED_MAX]:
+        table.add_row("equal names", f"{name}: several public images have this name; rename all but one")
+    if max(map(len, details.values())) > _NAMED_MAX:
+        table.add_row("", "--json has the others")
 
 
 def _status_table(document: dict[str, Any]) -> PlainTable:
@@ -188,6 +205,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
         **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
         "images lacking data": str(document.get("images_lacking_data", "unknown")),
+        **_public_images(document),
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
@@ -197,6 +215,12 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     for name, value in rows.items():
         table.add_row(name, value)
     return table
+
+
+def _public_images(document: dict[str, Any]) -> dict[str, str]:
+    held, lacking = document.get("public_images_held"), document.get("public_images_lacking")
+    warning = f", {lacking} can't boot during a partition" if lacking else ""
+    return {} if held is None else {"public images": f"{held} held{warning}"}
 
 
 def _group_rows(document: dict[str, Any]) -> dict[str, str]:

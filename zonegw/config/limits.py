@@ -244,15 +244,18 @@ class Limits(ListenerLimits):
     data_cache_max_bytes: Count = 50 * GIB
     """Cached image data of other zones, without pinned ones."""
     data_pinned_max_bytes: Count = 50 * GIB
-    """Pinned image data of other zones."""
+    """Pinned image data of other zones. It also bounds the copies of `images.hold_public`: all in a store without
+    files, else those of superseded builds."""
     prefetch_running_max: Count = 2
     """Images fetched at once before a client asks for them. Few, so that clients keep the link and the disk."""
     prefetch_queue_max: Count = 1000
-    """Images that wait to be prefetched. The next scan of the catalogue finds the others."""
+    """Images that operators have asked for, and that wait to be fetched."""
+    prefetch_delay_s: Amount = 10
+    """Pause before `images.hold_public` fetches a new image. Tools set its name and properties after publishing it."""
     prefetch_scan_s: Amount = 300
     """Interval of scans for images to prefetch."""
     prefetch_retry_min_s: Amount = 5
-    """First pause after a failed prefetch. It grows up to `prefetch_scan_s`."""
+    """First pause after a failed prefetch. It grows up to a minute, or to `prefetch_scan_s`."""
     read_buffer_bytes: Count = 512 * KIB
     """Received bytes of a running upload that wait to be read. Bodies are read in pieces of up to twice this size."""
     refused_body_max_s: Amount = 60

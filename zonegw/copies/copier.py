@@ -55,6 +55,7 @@ class _Copy:
     store: str
     request: Request | None = None
     caches: Sequence[Copy] = ()
+    is_prefetched: bool = False
     is_urgent: bool = False
     # Sources that gave other data than the image has: this zone's own, and those of other zones.
     skips_own: bool = False
@@ -96,7 +97,13 @@ class Copier:
         return name is None or name in self._own.offered
 
     async def bring(
-        self, uuid: str, store: str | None = None, request: Request | None = None, caches: Sequence[Copy] = ()
+        self,
+        uuid: str,
+        store: str | None = None,
+        request: Request | None = None,
+        caches: Sequence[Copy] = (),
+        *,
+        is_prefetched: bool = False,
     ) -> None:
         """Return when the image has a verified copy in this store of this zone; None is the default one.
 
@@ -116,14 +123,29 @@ class Copier:
         needs_place = request is None and (uuid, name) not in copying.running
         if needs_place:
             await copying.places.take(project)
-        copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches))
+        copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches, is_prefetched))
         if needs_place:
             copy.task.add_done_callback(lambda _: copying.places.give_back(project))
         copy.is_urgent |= request is not None
         await asyncio.wait([copy.task])
         if copy.task.cancelled():
-            raise Unavailable("the gateway is stopping")
+            raise Unavailable("the gateway is stopping" if copying.is_stopping else "the copy was interrupted")
         copy.task.result()
+
+    async def interrupt(self, uuid: str) -> bool:
+        """End the copies of the image for which no client waits; returns whether there were any."""
+        tasks = [copy.task for copy in self._copying.running.values() if copy.uuid == uuid and not copy.is_urgent]
+        if tasks := [task for task in tasks if task.cancel()]:
+            await asyncio.wait(tasks)
+            await self._ingest.renew()
+        return bool(tasks)
+
+    async def keep(self, image: Image, body: AsyncGenerator[bytes], *, is_prefetched: bool) -> None:
+        """Make a copy in the default store of data that no location has. Raises GatewayError."""
+        async with aclosing(body), self._ingest.arrival() as arrival:
+            await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], self._own.default, is_prefetched))
+            placed = await arrival.write(body, f"project {image['owner']}", image["size"])
+            await arrival.finish(FinishCopy(arrival.ticket, image["uuid"], placed, None, None))
 
     def _start(self, copy: _Copy) -> _Copy:
         def ended(task: asyncio.Task[None]) -> None:
@@ -160,7 +182,7 @@ class Copier:
         while not has_copy(self._image(copy.uuid), self._own.zone, copy.store):
             with suppress(CopyNotNeeded, LeaseLost, _NextSource):
                 async with self._ingest.arrival() as arrival:
-                    step = BeginCopy(arrival.ticket, copy.uuid, copy.store)
+                    step = BeginCopy(arrival.ticket, copy.uuid, copy.store, copy.is_prefetched)
                     # No client asks again, and after a start the registry is not connected at once.
                     grant = await (self._despite_outage(arrival.begin, step) if copy.request else arrival.begin(step))
                     return await self._attempt(copy, arrival, cast("Image", grant.image))

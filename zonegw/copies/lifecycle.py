@@ -8,12 +8,12 @@ from collections.abc import Callable
 from functools import partial
 
 from zonegw.blobs.keys import borrowed, is_borrowed, is_valid
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger import owners, prefetched_copies
 from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
-from zonegw.database import replicas, rotation
+from zonegw.database import former_names, prefetched, replicas, rotation
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -31,7 +31,8 @@ class DataLifecycle:
         self._catalogue, self._last_copies, self._other_users = db.catalogue, blobs.last_copies, blobs.other_users
         self._unseen, self._unregistered, self._own = blobs.unseen, blobs.ledger.unregistered, blobs.own_stores
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
-        self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
+        self.prefetch = Prefetch(db, blobs, uplink)
+        self._cached = blobs.machine.cached
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
         self._on_replicated: list[Callable[[Image], None]] = []
 
@@ -54,7 +55,15 @@ class DataLifecycle:
             at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
         )
         by_rule = replicas.of(image)  # these fetch their copies
-        self._garbage.discard(txn, (at for at in far if "placed_by" in at or at["zone"] not in by_rule))
+        self._garbage.discard(
+            txn, (at for at in far if "placed_by" in at or not (at["zone"] in by_rule or "prefetched" in at))
+        )
+
+    def prefetched_changed(self, txn: Txn, image: Image, location: Location | None) -> None:
+        """The image has this prefetched copy here from now on, or none."""
+        ground = "the copy was replaced" if location else "it was removed from its image"
+        prefetched_copies.replace(txn, self._catalogue, self._garbage, image, location, ground)
+        txn.after_commit(self.prefetch.scan)
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:
         """A write to the registry names these data from now on."""
@@ -89,6 +98,7 @@ class DataLifecycle:
     def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
         """The registry's image with the copies of this zone that it lacks."""
         self._ask_about(txn, image)
+        image = prefetched.arriving(txn, image, self._zone)
         if (merged := self._unregistered.arriving(txn, image, in_new_epoch=in_new_epoch)) is not image:
             txn.after_commit(self._unseen.ask)
         return merged
@@ -107,7 +117,9 @@ class DataLifecycle:
         rotation.deleted(txn, self._catalogue, image)
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])
-        txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+        if former_names.retained(txn, image["uuid"]) is None:
+            txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+        txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def import_undone(self, txn: Txn, image: Image) -> None:
         """The image is gone without a tombstone. Borrowed data are Glance's alone again; others stay as orphans."""
@@ -118,6 +130,7 @@ class DataLifecycle:
         self._unseen.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
         self._activity.image_deleted(txn, image["uuid"])
         txn.after_commit(self._unseen.ask)
+        txn.after_commit(partial(self.prefetch.image_changed, image))
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
@@ -148,7 +161,7 @@ class DataLifecycle:
         is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
         if not (is_older and replicas.is_protected(image, self._zone) and self._retain(txn, image, here)):
             self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")
-        for location in locations:
+        for location in () if self._cached.is_pinned(image["uuid"]) else locations:  # see `Pins.settle`
             txn.after_commit(partial(self._cache.evict, location["key"]))
 
     def _retain(self, txn: Txn, image: Image, locations: list[Location]) -> bool:
@@ -159,6 +172,7 @@ class DataLifecycle:
         """The image left the catalogue without a tombstone: a resync did not find it, or it belongs to a tenant that
         this zone does not serve."""
         self._unseen.image_missing(txn, image, in_new_epoch=in_new_epoch)
+        txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def resynced(self, *, in_new_epoch: bool) -> None:
         """The catalogue was read anew from the registry."""

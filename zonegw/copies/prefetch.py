@@ -1,215 +1,358 @@
 """Prefetch: fetches image data of other zones before a client requests them.
 
-It fetches pinned images and those that match [cache.prefetch]. It finds them by scanning the catalogue at start, after
-changes and every `prefetch_scan_s`, so that a crash loses nothing. If the rules name a store, the leader has their
-images copied there instead.
+It fetches pinned images, and those for which the settings have a target (`builds`). It finds them by scanning the
+catalogue at start, after changes and every `prefetch_scan_s`, so that a crash loses nothing. Each gateway fills its own
+cache; only the leader fills stores.
 """
 
 import asyncio
 import logging
-from collections.abc import Iterator
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
 
+from raftreg.service import public_images
 from raftreg.service.backoff import Backoff
-from zonegw.blobs.cache.cached_images import POLICY, CachedImage, CachedImages
-from zonegw.blobs.cache.data_cache import DataCache
+from raftreg.service.public_images import Why
+from zonegw.blobs.cache.cached_images import POLICY
 from zonegw.blobs.cache.incoming import Fetch
+from zonegw.blobs.steps import Handlers, Step
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies import builds
+from zonegw.copies.builds import Build, Place, Target
 from zonegw.copies.copier import Copier
-from zonegw.database import listing
+from zonegw.copies.pins import Pins
+from zonegw.copies.spare_copies import SpareCopies
+from zonegw.database import former_names, level, listing, prefetched, replicas
+from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skipped
 from zonegw.database.subsystem import Database
-from zonegw.errors import Conflict, GatewayError, OutcomeUnknown, StorageFull, Unavailable
-from zonegw.records import Image
+from zonegw.errors import Conflict, GatewayError, OutcomeUnknown, StorageFull, Unavailable, ZoneDown
+from zonegw.records import Image, Position
+from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
 SCOPES = {"public": listing.PUBLIC, "community": listing.COMMUNITY}
+_RETRY_MAX_S = 60.0
+# Scans take at most this part of the time.
+_SCAN_SHARE, _PAUSE_MIN_S = 0.05, 0.05
+
+
+class Seeded(Step[None]):
+    """The cache of some gateway has got the image's data from a file."""
+
+    uuid: str
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """`why` and `error` are those of the last failure."""
+
+    backoff: Backoff
+    due_at: float = 0.0
+    why: Why = "fetching"
+    error: str = ""
 
 
 class Prefetch:
-    """Of the last scan's images, `failed` counts those that could not be fetched, `refused` those without room."""
+    """`builds` are those of the last scan, by UUID and in the order of fetching; None before the first one."""
 
-    def __init__(self, db: Database, cache: DataCache, cached: CachedImages) -> None:
-        config, self._store, self._catalogue, self._cache, self._cached = (
-            db.config,
-            db.store,
-            db.catalogue,
-            cache,
-            cached,
-        )
-        self._zone, self._limits = config.zone, config.limits
-        self._rules, self._into = config.cache.prefetch, config.prefetch_store
-        self._queue: asyncio.Queue[str] = asyncio.Queue(config.limits.prefetch_queue_max)
-        self._scan_due = cache.scan_due
-        self.failed = self.refused = 0
+    def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
+        self._config, self._store, self._catalogue, self._limits = db.config, db.store, db.catalogue, db.config.limits
+        self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
+        self._zone, self._link, self._level = db.config.zone, link, level.in_force(db.store.committed())
+        self._pins, self.spare = Pins(db, blobs), SpareCopies(db, blobs, link)
+        self._scan_due, self._wake = blobs.cache.scan_due, asyncio.Event()
+        self._attempts: dict[str, _Attempt] = {}
+        self._running: set[str] = set()
+        self._seeded: set[str] = set()
+        # The UUIDs that give up their space, in that order; by successor, the size of its predecessor.
+        self._superseded: list[str] = []
+        self._replaced: dict[str, int] = {}
+        self.builds: dict[str, Build] | None = None
+        link.on_link_change(lambda _is_up: self._retry("unreachable", "failed"))
+        link.on_position(self._heard)
+
+    @property
+    def failed(self) -> int:
+        """How many images could not be fetched."""
+        return sum(attempt.why in ("unreachable", "failed") for attempt in self._attempts.values())
+
+    @property
+    def refused(self) -> int:
+        """How many images have found no free space."""
+        return sum(attempt.why == "no_space" for attempt in self._attempts.values())
+
+    def is_running(self, uuid: str) -> bool:
+        return uuid in self._running
+
+    def lack(self, build: Build) -> tuple[Why, str] | None:
+        """Why this zone lacks the data, with the last error."""
+        if build.lack is None:
+            return None
+        attempt = self._attempts.get(build.uuid)
+        why, error = (attempt.why, attempt.error) if attempt else (build.lack, "")
+        return ("superseded", "") if build.is_superseded else (why, error)
 
     # What to fetch.
 
     def want(self, uuid: str, size: int) -> None:
         """Fetch the image for an operator, also after a restart. Raises Unavailable if too many images wait."""
-        if self._queue.full():
+        if len(self._cached.asked()) >= self._limits.prefetch_queue_max:
             raise Unavailable("too many images wait to be fetched (limits.prefetch_queue_max)")
         self._cached.ask(uuid, size)
-        self._queue.put_nowait(uuid)
+        self._attempts.pop(uuid, None)
+        self.scan()
 
     def scan(self) -> None:
         """Scan the catalogue now."""
         self._scan_due.set()
 
     def image_changed(self, image: Image) -> None:
-        """Fetch the image's data if that is wanted."""
-        if not self._is_wanted(image):
-            return
-        if self._queue.full():
+        """The image was changed or deleted."""
+        if image["visibility"] in SCOPES or image["uuid"] in (self.builds or ()) or self._cached.get(image["uuid"]):
             self.scan()
-        else:
-            self._queue.put_nowait(image["uuid"])
 
     def follow(self, uuid: str) -> None:
         """Another gateway of the group has changed the image."""
-        known = self._cached.get(uuid)
-        if known is None and self._rules is None:
-            return
-        if known is not None:
-            self._settle(known)
-        if (image := self._catalogue.get(self._store.read(), uuid)) is not None:
+        if self._cached.get(uuid) is not None:
+            self.scan()
+        elif self._fills_caches() and (image := self._catalogue.get(self._store.read(), uuid)) is not None:
             self.image_changed(image)
 
+    def _fills_caches(self) -> bool:
+        return self._config.cache.prefetch is not None or self._level_now() < public_images.LEVEL
+
+    def _level_now(self) -> int:
+        return self._link.level or level.in_force(self._store.committed())
+
+    def _heard(self, _position: Position, _age_s: float) -> None:
+        if self._level != self._link.level:
+            self._level = self._link.level
+            self.scan()
+
+    def handlers(self) -> Handlers:
+        return {Seeded: self._note_seeded}
+
+    async def _note_seeded(self, step: Seeded) -> None:
+        self._seeded.add(step.uuid)
+        self._wake.set()
+
+    def _retry(self, *reasons: Why) -> None:
+        for attempt in self._attempts.values():
+            if attempt.why in reasons:
+                attempt.due_at = 0.0
+                attempt.backoff.reset()
+        self._wake.set()
+
+    def target(self, image: Image) -> Target | Why:
+        holds = holds_public(self._config, self._store.committed())
+        return builds.target_of(image, self._config, holds_public=holds, level=self._level_now())
+
+    def keeps(self, image: Image) -> bool:
+        """Whether the settings keep the image's data in this zone."""
+        target = self.target(image)
+        return isinstance(target, Target) and target.place is not Place.CACHE and not image["os_hidden"]
+
+    def _due_target(self, image: Image) -> Target | None:
+        """The image's target, if this gateway has yet to bring the data there."""
+        target, places = self.target(image), {(at["zone"], at["store"]) for at in image["locations"]}
+        zones = {zone for zone, _ in places}
+        if not isinstance(target, Target) or image["status"] != "active" or not zones - {self._zone}:
+            return None
+        if target.is_default and (image["os_hidden"] or self._zone in replicas.of(image)):
+            return None
+        if target.is_store:
+            is_there = (self._zone, target.store) in places or (target.is_default and self._zone in zones)
+            return None if is_there or not self._store.is_writable else target
+        known, rules = self._cached.get(image["uuid"]), self._config.cache.prefetch
+        is_again = rules is not None and rules.again and not self._cache.has(image["locations"])
+        return target if self._zone not in zones and (known is None or not known.prefetched or is_again) else None
+
+    def _wants_copy(self, image: Image) -> bool:
+        """Whether its prefetched copy is to stay."""
+        target, own = self.target(image), prefetched.in_zone(image, self._zone)
+        here = (at for at in image["locations"] if at["zone"] == self._zone and prefetched.is_permanent(image, at))
+        return isinstance(target, Target) and not (own and any(at["store"] == own["store"] for at in here))
+
     def _is_wanted(self, image: Image) -> bool:
-        known = self._cached.get(image["uuid"])
-        if (known is not None and known.asked) or self._is_for_store(image):
-            return True
-        return self._is_far(image) and (self._is_missed(image, known) or self._by_policy(image, known))
+        return self._pins.is_due(image) or self._due_target(image) is not None
 
-    def _is_for_store(self, image: Image) -> bool:
-        if self._into is None or self._rules is None or not self._store.is_writable or image["status"] != "active":
-            return False
-        places = {(at["zone"], at["store"]) for at in image["locations"]}
-        is_elsewhere = any(zone != self._zone for zone, _ in places)
-        return is_elsewhere and (self._zone, self._into) not in places and self._matches(image)
-
-    def _matches(self, image: Image) -> bool:
-        return self._rules is not None and self._rules.match(image) and listing.is_listed(image, self._zone)
-
-    def _is_far(self, image: Image) -> bool:
-        zones = [location["zone"] for location in image["locations"]]
-        return bool(zones) and self._zone not in zones and image["status"] == "active"
-
-    def _is_missed(self, image: Image, known: CachedImage | None) -> bool:
-        return known is not None and known.pinned is not None and not self._cache.has(image["locations"])
-
-    def _by_policy(self, image: Image, known: CachedImage | None) -> bool:
-        rules = self._rules
-        if rules is None or self._into is not None or not self._matches(image):
-            return False
-        return known is None or not known.prefetched or (rules.again and not self._cache.has(image["locations"]))
-
-    # Background.
+    # Scanning.
 
     async def run(self, copier: Copier) -> None:
         """Scan and fetch; never returns."""
+        self._running.clear()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._store.writer(self._find))
-            for _ in range(self._limits.prefetch_running_max):
-                group.create_task(self._store.writer(self._work, copier))
+            if self._store.is_writable:
+                group.create_task(self._store.writer(self.spare.run, self._wants_copy))
+            while True:
+                self._wake.clear()
+                while self._seeded:
+                    await copier.interrupt(uuid := self._seeded.pop())
+                    self._attempts.pop(uuid, None)
+                    self.scan()
+                while due := self._next():
+                    self._running.add(due)
+                    group.create_task(self._store.writer(self._work, copier, due))
+                await _wait(self._wake, min(self._limits.prefetch_retry_min_s, 0.5) if self._attempts else None)
 
     async def _find(self) -> None:
-        backoff = Backoff(self._limits.prefetch_retry_min_s, self._limits.prefetch_scan_s)
         while True:
             self._scan_due.clear()
-            self.failed = self.refused = 0
+            began = time.thread_time()
             await self._find_all()
-            await self._queue.join()
-            if not self.failed:
-                backoff.reset()
-            await self._idle(backoff.next_s() if self.failed else self._limits.prefetch_scan_s)
-
-    async def _idle(self, seconds: float) -> None:
-        try:
-            async with asyncio.timeout(seconds):
-                await self._scan_due.wait()
-        except TimeoutError:
-            pass
+            self._wake.set()
+            await asyncio.sleep(min(max(_PAUSE_MIN_S, (time.thread_time() - began) / _SCAN_SHARE), _RETRY_MAX_S))
+            await _wait(self._scan_due, self._limits.prefetch_scan_s)
 
     async def _find_all(self) -> None:
         self._cache.drop_useless_parts()
-        for known in self._cached.all():
-            with skipped(f"cached image {known.uuid}"):
-                self._settle(known)
-        pinned = [known.uuid for known in self._cached.all() if known.pinned is not None]
-        for uuid in [*self._cached.asked(), *pinned]:
-            await self._find_one(uuid)
-        for visibility in self._rules.visibility if self._rules else ():
-            await self._find_in(SCOPES[visibility])
+        found = {build.uuid: build for build in builds.ranked(await self._builds())}
+        rollouts = self._predecessors.rollouts(self._store.read())
+        needed = {step.predecessor[0]["uuid"]: step for step in rollouts if step.is_waiting and step.predecessor}
+        self._replaced = {
+            step.holders[0]["uuid"]: step.predecessor[1]["size"] or 0
+            for step in needed.values() if step.holders and step.predecessor
+        }  # fmt: skip
+        superseded = [uuid for uuid, build in reversed(found.items()) if build.is_superseded and uuid not in needed]
+        if superseded != self._superseded or found.keys() != (self.builds or {}).keys():
+            self._retry("no_space")
+        self.builds, self._superseded = found, superseded
+        due = [*self._pins.settle(self.target, needed), *(uuid for uuid, build in found.items() if build.is_due)]
+        self._attempts = {uuid: self._attempts.get(uuid) or self._first_attempt(uuid) for uuid in due}
+        self.spare.note_scan(list(reversed(found)), superseded, needed.keys())
 
-    def _settle(self, known: CachedImage) -> None:
-        """Drop what a crash left in the cache after its image was deleted or changed, and unpin an image that the
-        policy pinned and no longer matches. An image that is only missing may come back after a resync."""
-        read = self._store.read()
-        image = self._catalogue.get(read, known.uuid)
-        if self._catalogue.registered(read, known.uuid) is None and self._catalogue.is_used(read, known.uuid):
-            return self._cache.forget(known.uuid, [])
-        if image is not None and known.key is not None and not self._cached.has_data(known.uuid, known.key):
-            self._cache.evict(known.key)
-        matches = image is not None and self._rules is not None and self._rules.pin and self._matches(image)
-        is_stored = self._into is not None and image is not None and not self._is_far(image)
-        if known.pinned == POLICY and (is_stored or not matches):
-            self._cache.unpin(known.uuid)
+    def _first_attempt(self, uuid: str) -> _Attempt:
+        limits, image = self._limits, self._catalogue.get(self._store.read(), uuid)
+        target = self._due_target(image) if image and self._cached.get(uuid) is None else None
+        delay_s = limits.prefetch_delay_s if target and target.is_default else 0
+        backoff = Backoff(limits.prefetch_retry_min_s, min(_RETRY_MAX_S, limits.prefetch_scan_s))
+        return _Attempt(backoff, time.monotonic() + delay_s)
+
+    async def _builds(self) -> list[Build]:
+        """Reads a bounded number of rows at a time, so that clients are served in between."""
+        rules, found, after = self._config.cache.prefetch, list[Build](), None
+        scopes = [SCOPES[name] for name in {"public", *(rules.visibility if rules else ())}]
+        reads_all = rules is not None or holds_public(self._config, self._store.read())
+        while reads_all or len(found) < public_images.IMAGES_MAX:
+            walker = listing.walk(self._store.read(), scopes, "created_at", reverse=True, after=after)
+            chunk = list(islice(walker, self._limits.list_chunk_rows))
+            del walker
+            for _, uuid in chunk:
+                with skipped(f"image {uuid}"):
+                    image = self._catalogue.get(self._store.read(), uuid)
+                    found += [self._build(image)] if image else []
+            if len(chunk) < self._limits.list_chunk_rows:
+                break
+            after = chunk[-1][0]
+            await asyncio.sleep(0)
+        return found
+
+    def _build(self, image: Image) -> Build:
+        read, uuid, target = self._store.read(), image["uuid"], self.target(image)
+        is_due = self._due_target(image) is not None
+        lack: Why | None = None
+        if not self._predecessors.holds(read, image):
+            is_lost = not image["locations"] or any(at["zone"] == self._zone for at in image["locations"])
+            is_coming = is_due or self._zone in replicas.of(image)
+            unwanted = "no_space" if isinstance(target, Target) else target  # evicted
+            lack = "failed" if is_lost else "fetching" if is_coming else unwanted
+        is_superseded = image["os_hidden"] or image["status"] != "active" or former_names.is_superseded(read, uuid)
+        return Build(
+            uuid, image["number"], image["owner"], image["name"] or "", builds.kind_of(image), image["size"] or 0,
+            image["created_at"], public_images.is_base_image(image), is_superseded, is_due, lack,
+        )  # fmt: skip
+
+    # Fetching.
+
+    def _is_superseded(self, uuid: str) -> bool:
+        return (build := (self.builds or {}).get(uuid)) is not None and build.is_superseded
+
+    def _next(self) -> str | None:
+        """Superseded builds are fetched one at a time, so that a new build finds a free place."""
+        now = time.monotonic()
+        for uuid, attempt in self._attempts.items() if len(self._running) < self._limits.prefetch_running_max else ():
+            if (
+                uuid not in self._running
+                and attempt.due_at <= now
+                and not (self._running and self._is_superseded(uuid))
+            ):
+                return uuid
         return None
 
-    async def _find_in(self, scope: bytes) -> None:
-        """Scan a bounded number of rows at a time, so that clients are served in between."""
-        after: bytes | None = None
-        while chunk := list(self._chunk(scope, after)):
-            after = chunk[-1][0]
-            for _, uuid in chunk:
-                await self._find_one(uuid)
-            await asyncio.sleep(0)
+    async def _work(self, copier: Copier, uuid: str) -> None:
+        attempt = self._attempts.get(uuid) or self._first_attempt(uuid)
+        attempt.due_at = float("inf")
+        try:
+            with skipped(f"image {uuid}"):
+                if image := self._catalogue.get(self._store.read(), uuid):
+                    await self._bring(copier, image, attempt)
+            self._cached.ask_no_longer(uuid)
+            self.scan()
+        except (GatewayError, OSError) as error:
+            is_passing = isinstance(error, Unavailable | OutcomeUnknown | OSError) or self._is_superseded(uuid)
+            why: Why = "unreachable" if isinstance(error, ZoneDown) else "failed"
+            attempt.why = "no_space" if isinstance(error, StorageFull) else why
+            if attempt.error != str(error):
+                say = logger.info if is_passing else logger.warning
+                say("image %s can't be prefetched now, will retry: %s", uuid, error)
+            attempt.error = str(error)
+        finally:
+            attempt.due_at = min(attempt.due_at, time.monotonic() + attempt.backoff.next_s())
+            self._running.discard(uuid)
+            self._wake.set()
 
-    def _chunk(self, scope: bytes, after: bytes | None) -> Iterator[tuple[bytes, str]]:
-        walker = listing.walk(self._store.read(), [scope], "created_at", reverse=False, after=after)
-        return (row for row, _ in zip(walker, range(self._limits.list_chunk_rows), strict=False))
-
-    async def _find_one(self, uuid: str) -> None:
-        with skipped(f"image {uuid}"):
-            image = self._catalogue.get(self._store.read(), uuid)
-            if image is not None and self._is_wanted(image):
-                await self._queue.put(uuid)
-
-    async def _work(self, copier: Copier) -> None:
-        while True:
-            uuid = await self._queue.get()
-            try:
-                with skipped(f"image {uuid}"):
-                    await self._bring(copier, uuid)
-                self._cached.ask_no_longer(uuid)
-            except (Unavailable, StorageFull, OutcomeUnknown, OSError) as error:
-                self.failed += 1
-                logger.info("image %s can't be prefetched now, will retry: %s", uuid, error)
-            except GatewayError as error:
-                self.refused += 1
-                logger.warning("image %s is not prefetched: %s", uuid, error)
-            finally:
-                self._queue.task_done()
-
-    async def _bring(self, copier: Copier, uuid: str) -> None:
-        image = self._catalogue.get(self._store.read(), uuid)
-        if image is None or not self._is_wanted(image):
-            return
-        if self._into is not None and self._is_for_store(image):
-            await copier.bring(uuid, self._into)
-            return
-        size = image["size"]
+    async def _bring(self, copier: Copier, image: Image, attempt: _Attempt) -> None:
+        uuid, size, target = image["uuid"], image["size"], self._due_target(image)
+        if not self._is_wanted(image):
+            return None
         if size is None:
             raise Conflict("the registry has no size for it")
-        known = self._cached.get(uuid)
-        asked = known is not None and known.asked
-        by_policy = self._by_policy(image, known)
-        if by_policy and self._rules is not None and self._rules.pin:
-            if known is None or known.pinned is None:
-                self._cache.pin(uuid, size, POLICY)
-        elif by_policy and not asked and not self._cache.has_room(size):
-            raise Conflict("the cache has no free room for it (limits.data_cache_max_bytes)")
+        if await self._pins.rescue(copier, image, is_prefetched=self._level_now() >= public_images.LEVEL):
+            return None
+        if target and target.place is Place.PREFETCHED_COPY:
+            if self._is_superseded(uuid) and prefetched.get(self._store.read(), uuid):
+                raise StorageFull("it has given up its space")
+            try:
+                async with self.spare.space_for(image, target.store, self._replaced.get(uuid, 0), copier):
+                    attempt.why = "fetching" if attempt.why == "no_space" or self._link.up else attempt.why
+                    return await copier.bring(uuid, target.store, is_prefetched=True)
+            except StorageFull:
+                if not self._pins.is_due(image):  # an operator has asked for the cache
+                    raise
+                target = None
+        if target and target.is_store:
+            return await copier.bring(uuid, target.store)
+        is_final = target is not None and self._admit_to_cache(uuid, size, target)
+        attempt.why = "fetching" if attempt.why == "no_space" or self._link.up else attempt.why
         if isinstance(found := await self._cache.open(uuid, image["locations"], wanted=False), Fetch):
             await found.until_verified()
-        if by_policy and self._cache.has(image["locations"]):  # else the image lost them meanwhile
+        if is_final and self._cache.has(image["locations"]):  # else the image lost them meanwhile
             self._cached.mark_prefetched(uuid, size)
+        return None
+
+    def _admit_to_cache(self, uuid: str, size: int, target: Target) -> bool:
+        """False: the image gets its pin once its predecessor gives that up. Raises StorageFull."""
+        known = self._cached.get(uuid)
+        if target.place is Place.CACHE:
+            if not ((known and known.asked) or self._cache.has_room(size)):
+                raise StorageFull("the cache has no free room for it (limits.data_cache_max_bytes)")
+        elif not self._cached.is_pinned(uuid):
+            self._pins.make_room(size, [] if self._is_superseded(uuid) else self._superseded)
+            try:
+                self._cache.pin(uuid, size, POLICY)
+            except Conflict as error:
+                if uuid not in self._replaced or size > self._limits.data_cache_max_bytes:
+                    raise StorageFull(error.message) from None
+                return False
+        return True
+
+
+async def _wait(event: asyncio.Event, seconds: float | None) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

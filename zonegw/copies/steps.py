@@ -39,6 +39,7 @@ class BeginCopy(Step[Grant]):
     ticket: Ticket
     uuid: str
     store: str
+    is_prefetched: bool = False
 
 
 class FinishCopy(Step[None]):
@@ -79,7 +80,7 @@ class CopySteps:
     def handlers(self) -> Handlers:
         return {BeginCopy: self._begin, FinishCopy: self._finish}
 
-    def _lacking(self, txn: Txn, uuid: str, store: str) -> Image:
+    def _lacking(self, txn: Txn, uuid: str, store: str, is_prefetched: bool) -> Image:
         """The image, if it can get a copy in this store now."""
         images = self._images
         image = images.find(txn, _GATEWAY.who, uuid)
@@ -87,6 +88,8 @@ class CopySteps:
             raise CopyNotNeeded(f"store {store} has the image already")
         if image["status"] not in ("active", "deactivated"):
             raise Conflict(f"image {uuid} is {image['status']}, and has no data to copy")
+        if is_prefetched:
+            return image
         images.check_changeable(txn, image)
         check_locations(len(image["locations"]) - len(in_store(image, images.zone, store)) + 1)
         return image
@@ -95,10 +98,12 @@ class CopySteps:
         target = self._images.zone, step.store
         with self._store.transaction(grows=True) as txn:
             self._arrivals.take_back(txn, step.ticket)
-            image = self._lacking(txn, step.uuid, step.store)
+            image = self._lacking(txn, step.uuid, step.store, step.is_prefetched)
             if self._arrivals.is_writing(txn, step.uuid, step.store):
                 raise CopyNotNeeded(f"store {step.store} is getting the image already")
-            self._arrivals.begin(txn, step.ticket, target, UploadRow(uuid=step.uuid, is_copy=True))
+            self._arrivals.begin(
+                txn, step.ticket, target, UploadRow(uuid=step.uuid, is_copy=True, is_prefetched=step.is_prefetched)
+            )
         return Grant(target, dict(image))
 
     async def _finish(self, step: FinishCopy) -> None:
@@ -106,14 +111,15 @@ class CopySteps:
         if (position := self._arrivals.receipt(read, placed["key"])) is not None:
             return await images.settle_again(images.find(read, _GATEWAY.who, step.uuid), position, [placed["key"]])
         with self._store.transaction() as txn:
-            self._arrivals.finish(txn, step.ticket)
-            image = self._lacking(txn, step.uuid, placed["store"])
+            is_prefetched = self._arrivals.finish(txn, step.ticket).get("is_prefetched", False)
+            image = self._lacking(txn, step.uuid, placed["store"], is_prefetched)
             check_copy(image, placed)  # it may have got its digests since
             if step.request is not None:
                 images.quotas.check_size(txn, image["owner"], placed["size"])
             lost = [at["key"] for at in in_store(image, images.zone, placed["store"])]
+            new: Location = {**placed, "prefetched": True} if is_prefetched else placed
             position = images.append_update(
-                txn, step.request or _GATEWAY, image, Changes(), add_locations=[placed], remove_locations=lost,
+                txn, step.request or _GATEWAY, image, Changes(), add_locations=[new], remove_locations=lost,
                 conditional=False,
             )  # fmt: skip
             self._arrivals.note_position(txn, step.ticket, position)

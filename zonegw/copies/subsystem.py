@@ -9,11 +9,13 @@ from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, Copying
 from zonegw.copies.doubts import Doubts
 from zonegw.copies.findings import Findings
+from zonegw.copies.holdings import HeldImages
 from zonegw.copies.kept_bounds import KeptBounds
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
 from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.rollouts import Rollouts
 from zonegw.copies.spot_checks import SpotChecks
 from zonegw.copies.steps import CopySteps, totals
 from zonegw.database.subsystem import Database
@@ -26,7 +28,7 @@ from zonegw.sync.subsystem import Sync
 class Copies(Subsystem):
     """The `lifecycle` has noted the wanted copies since before there was a copier to make them."""
 
-    OF_LEADER = ("images_lacking_data",)
+    OF_LEADER = ("images_lacking_data", "public_images_held", "public_images_lacking")
 
     def __init__(
         self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying,
@@ -48,8 +50,14 @@ class Copies(Subsystem):
         self.findings = Findings(db, sync.uplink)
         lifecycle.on_replicated(self.spot_checks.note)
         lifecycle.on_replicated(owners.note)
-        self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)
-        blobs.steps.add(self.remote_uploads, CopySteps(images, blobs.ledger.arrivals))
+        self.cache_management = CacheManagement(
+            images, blobs.cache, blobs.machine.cached, self.prefetch, blobs.ingest.ask
+        )
+        self.rollouts = Rollouts(db, blobs, self.prefetch, sync.uplink)
+        self.held = HeldImages(db, self.prefetch, blobs.predecessors, sync.uplink)
+        blobs.steps.add(
+            self.remote_uploads, CopySteps(images, blobs.ledger.arrivals), self.prefetch, self.prefetch.spare
+        )
 
     def tasks(self) -> Tasks:
         prefetch = self._db.writers({"prefetch": partial(self.prefetch.run, self.copier)})
@@ -59,7 +67,7 @@ class Copies(Subsystem):
             "conversion": self.conversion.run, "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote, "spot checks": self.spot_checks.run_stores,
             "spot checks of last copies": self.spot_checks.run_last_copies, "doubts": self.doubts.run,
-            "findings": self.findings.run,
+            "findings": self.findings.run, "rollouts": self.rollouts.run, "holdings": self.held.run,
         }  # fmt: skip
         return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
 
@@ -69,10 +77,15 @@ class Copies(Subsystem):
             "copied_image_bytes": copied.image_bytes,
             "copied_link_bytes": copied.link_bytes,
             "images_lacking_data": lacking,
+            **self.held.document(),
         }
 
     def problems(self) -> Problems:
         return {"data": self.lost_data.problem or self.spot_checks.problem}
 
     def zone_problems(self) -> Problems:
-        return {"replication": self.replicator.problem, "kept": self.kept_bounds.problem}
+        return {
+            "replication": self.replicator.problem,
+            "kept": self.kept_bounds.problem,
+            "public images": self.held.problem,
+        }

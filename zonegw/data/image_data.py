@@ -20,7 +20,7 @@ from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
-from zonegw.database import replicas
+from zonegw.database import prefetched, replicas
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -166,6 +166,10 @@ class ImageData:
             others = [location for location in image["locations"] if location["key"] not in removed]
             if not any(location["status"] == "active" and location["key"] not in lost for location in others):
                 raise Forbidden(f"Store {store} holds the only copy of image {uuid}: delete the image instead")
+            if not any(prefetched.is_permanent(image, location) for location in others):
+                raise Forbidden(
+                    f"Store {store} must keep image {uuid}: its other copies are prefetched, and may be removed"
+                )
             position = images.append_update(txn, request, image, Changes(), remove_locations=removed, conditional=False)
         await images.settle(image, position, request)
 

@@ -112,5 +112,7 @@ class Undelete:
 def _own(location: Location) -> Location:
     """The location as this zone names it. Another one may have put the data here."""
     return cast(
-        "Location", {name: value for name, value in location.items() if name != "placed_by"} | {"status": "active"}
+        "Location",
+        {name: value for name, value in location.items() if name not in ("placed_by", "prefetched")}
+        | {"status": "active"},
     )

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import folding, listing, markers, overlay, repair, usage
+from zonegw.database import folding, former_names, listing, markers, overlay, prefetched, repair, usage
 from zonegw.database.decoded import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
@@ -316,7 +316,7 @@ class Catalogue:
         key = key_of(uuid)
         _, row, before = self._rows(txn, key)
         self._settle(txn, key, row, position)
-        overlay.acknowledge(row, position, revision, version, image)
+        overlay.acknowledge(row, position, revision, version, image and prefetched.merged(txn, image, self._zone))
         if row["base"] is not None and not self.shows(row["base"]):
             # The feed brings no change of this image that would remove the row, so `drop_outside` does.
             txn.put("outside", key, b"")
@@ -443,6 +443,14 @@ class Catalogue:
         else:
             txn.put_row("catalogue", key, [(txn.row("catalogue", key) or [self._pass(txn)])[0], image])
         self._index(txn, before, self.get(txn, uuid))
+
+    def merge_prefetched(self, txn: Txn, uuid: str) -> None:
+        """The zone's prefetched copy of the image has changed."""
+        known, row, before = self._rows(txn, key := key_of(uuid))
+        if row["base"] is not None:
+            self._save(txn, key, row | {"base": prefetched.merged(txn, row["base"], self._zone)}, before)
+        if known is not None:
+            self.replace(txn, uuid, prefetched.merged(txn, known, self._zone))
 
     def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> Image:
         if known is None or _is_as_new(image, known) or self.is_of_another_epoch(txn, key):
@@ -589,6 +597,8 @@ class Catalogue:
     def _index(self, txn: Txn, before: Image | None, after: Image | None) -> None:
         listing.reindex(txn, before, after, self._zone)
         usage.update(txn, before, after)
+        if (before and before["visibility"] in former_names.OPEN) or (after and after["visibility"] == "public"):
+            former_names.follow(txn, before, after, self.get, self._zone)
         if before is not None and after is None:
             markers.remember(txn, before)
         if before is not None and (after is None or after["owner"] != before["owner"]):

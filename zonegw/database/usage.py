@@ -1,7 +1,7 @@
 """Usage by project: number and size of the images that readers see, updated in the transaction that changes an image.
 
 A quota check reads one row. An image with several copies counts its size for each, but not for those that
-replication rules have added. Sums that may be wrong are counted again in steps, by the task of `repair`.
+rules or prefetch have added. Sums that may be wrong are counted again in steps, by the task of `repair`.
 """
 
 from collections.abc import Callable, Iterable
@@ -134,7 +134,8 @@ def _share(image: Image | None) -> tuple[str | None, int, int]:
         return None, 0, 0
     copies = len(image["locations"])
     if copies > 1:
-        copies = max(1, copies - len(replicas.of(image).keys() & {at["zone"] for at in image["locations"]}))
+        zones = [at["zone"] for at in image["locations"] if "prefetched" not in at]
+        copies = max(1, len(zones) - len(replicas.of(image).keys() & zones))
     return image["owner"], 1, (image["size"] or 0) * copies
 
 

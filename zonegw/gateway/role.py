@@ -65,7 +65,9 @@ class Role:
         self.notifications = events = Notifications(db, blobs, activity, machine.reports)
         lifecycle = DataLifecycle(db, blobs, activity, uplink)
         self.sync = sync = Sync(db, blobs, uplink, lifecycle, machine.holder, machine.metrics, new_uuid)
-        self.metadata = Metadata(db, sync, lifecycle, activity, self.identity.unified_limits, events.notifier)
+        self.metadata = Metadata(
+            db, sync, lifecycle, activity, self.identity.unified_limits, events.notifier, blobs.predecessors
+        )
         self.images = images = self.metadata.images
         self.data = DataUseCases(db, blobs, images, sync.zones, lifecycle.reclaim.adopted)
         self.copies = Copies(db, blobs, sync, images, lifecycle, machine.copying, self.identity.copy_owners)

@@ -15,8 +15,9 @@ from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners, trash
+from zonegw.blobs.predecessors import Predecessors, StandIn
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay, replicas, rotation
+from zonegw.database import level, overlay, prefetched, replicas, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
@@ -76,6 +77,8 @@ class DataLifecycle(Protocol):
 
     def withdrawn(self, txn: Txn, image: Image) -> None: ...
 
+    def prefetched_changed(self, txn: Txn, image: Image, location: Location | None) -> None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class Request:
@@ -111,8 +114,9 @@ class Images:
         activity: Activity,
         quotas: Quotas,
         events: Events | None,
+        predecessors: Predecessors,
     ) -> None:
-        config = db.config
+        config, self.predecessors = db.config, predecessors
         self.store, self.queue, self.ids, self.catalogue = db.store, db.queue, db.ids, db.catalogue
         self.zone, self.gateway, self.limits, self.projects = (
             config.zone,
@@ -136,7 +140,7 @@ class Images:
     def show(self, who: Identity, uuid: str) -> Image:
         """The image as `who` sees it. Raises NotFound, also if `who` may not see it, and Forbidden."""
         try:
-            image = self.find_committed(who, uuid)
+            image = self.find_bootable(who, uuid)
         except NotFound:
             # The server of a lost zone boots from its last copy without an operator, and without the registry.
             last = trash.readable(self.store.committed(), uuid, self.catalogue.now_us()) if is_uuid(uuid) else None
@@ -145,6 +149,16 @@ class Images:
             image = last
         self.policy.require("get_image", who, image)
         return self.readable(who, image)
+
+    def find_bootable(self, who: Identity, uuid: str) -> Image:
+        """As `find_committed`, but a predecessor is marked as such, and is found after its delete."""
+        stand_in = self.stand_ins(who).get(uuid.lower())
+        return stand_in.image if stand_in else self.find_committed(who, uuid)
+
+    def stand_ins(self, who: Identity) -> dict[str, StandIn]:
+        """Owners and administrators get none: their jobs would import the new build again."""
+        found = {} if who.is_admin else self.predecessors.stand_ins()
+        return found and {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
 
     def lists(self, who: Identity, image: Image) -> bool:
         """Whether lists for `who` contain the image."""
@@ -175,7 +189,8 @@ class Images:
     def show_numbered(self, who: Identity, number: int) -> Image:
         """The image with this number. Raises what `show` does."""
         txn = self.store.committed()
-        image = self.catalogue.by_number(txn, number)
+        deleted = (entry.image for entry in self.stand_ins(who).values() if entry.image["number"] == number)
+        image = self.catalogue.by_number(txn, number) or next(deleted, None)
         if image is None:
             self.require_catalogue(txn)
         if image is None or not self.lists(who, image):
@@ -401,7 +416,13 @@ class Images:
     ) -> int:  # fmt: skip
         """Queue an update and return its position. `conditional` has the registry refuse it if another client has
         changed the same attributes. `remove_locations` are keys. Raises BodyTooLarge if the image would outgrow what
-        the registry accepts."""
+        the registry accepts. This zone's prefetched copy changes without the queue, at position 0."""
+        own = prefetched.in_zone(image, self.zone) if remove_locations else None
+        if any("prefetched" in at for at in add_locations) or (own and own["key"] in remove_locations):
+            self._data.prefetched_changed(txn, image, next(iter(add_locations), None))
+            remove_locations = [key for key in remove_locations if not own or key != own["key"]]
+            if add_locations or not remove_locations:
+                return 0
         command: UpdateImage = {
             "op": "update_image", "actor": self._actor(request), "image": self._reference(image), "set": changes.set,
             "unset": changes.unset, "add_locations": [*add_locations], "remove_locations": [*remove_locations],
@@ -554,7 +575,7 @@ class Images:
         belongs to another zone or the client waits for that. Raises the registry's refusal."""
         await self.store.durable()
         wait_s = None if request is None else request.wait_s
-        if wait_s is not None or image["home_zone"] != self.zone:
+        if position and (wait_s is not None or image["home_zone"] != self.zone):
             await self._registry.verdict(position, self.limits.registry_wait_max_s if wait_s is None else wait_s)
             await self.store.durable()
 

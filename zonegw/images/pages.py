@@ -16,6 +16,7 @@ from zonegw.database import listing, markers
 from zonegw.database.listing import SortKey
 from zonegw.database.store import Txn, u64
 from zonegw.errors import BadRequest
+from zonegw.images import substitutes
 from zonegw.images.images import Images, is_uuid
 from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.turns import Turn
@@ -25,6 +26,7 @@ from zonegw.records import Image
 _AFTER_ALL = b"\xff" * 25
 # Images that are read from one view before they are looked at.
 _READ_AHEAD = 32
+_READS_MAX = 3
 _TOO_FEW = "too few images match: filter by name or owner, or sort by another key"
 
 
@@ -53,7 +55,12 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         mine = lambda image: image["visibility"] != "community" or image["owner"] == project  # noqa: E731
         query = replace(query, predicates=[*query.predicates, mine])
     async with images.turns.reading(who.project) as turn:
-        found = await _collect(images, who, query, turn)
+        # A page spans several views. A name that has moved between them would be missing, or lead to no data.
+        for _ in range(_READS_MAX):
+            query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
+            stand_ins, found = images.stand_ins(who), await _collect(images, who, query, turn)
+            if stand_ins == images.stand_ins(who):
+                break
         if images.protections.reads_all(who):
             return found
         shown = await turn.apply(lambda image: images.readable(who, image), found.images)
@@ -106,7 +113,7 @@ async def _named_page(images: Images, who: Identity, query: ListQuery, scopes: l
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
         if (shown := _listed(images, txn, who, query, uuid, scopes)) is not None:
-            await best.add(images.catalogue.shared(txn, uuid) or shown, shown, turn)
+            await best.add(substitutes.read(images, txn, query, uuid) or shown, shown, turn)
         if turn.is_over():
             await turn.give_way()
     found = await best.page(turn)
@@ -159,12 +166,13 @@ def _marked(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image 
     if query.marker_number is not None:
         image = images.catalogue.by_number(txn, query.marker_number) or markers.find(txn, query.marker_number)
     elif query.marker is not None:
-        image = images.catalogue.get(txn, query.marker) or markers.find(txn, query.marker)
+        image = query.substitutes.get(query.marker) or images.catalogue.get(txn, query.marker)
+        image = image or markers.find(txn, query.marker)
     else:
         return None
     if image is None or not visibility.may_see(who, image):
         raise BadRequest(f"Marker {query.marker or query.marker_number} is not the ID of an image that you can see")
-    return image
+    return query.substitutes.get(image["uuid"]) or image
 
 
 async def _walked_page(
@@ -178,7 +186,7 @@ async def _walked_page(
     found: list[Image] = []
     scanned = size = 0
     while True:
-        walker = _walk(images, txn, scopes, sort, reverse=reverse, after=after, value=value)
+        walker = _walk(images, txn, query, scopes, sort, reverse=reverse, after=after, value=value)
         for place, uuid in walker:
             after = place
             scanned += 1
@@ -212,12 +220,22 @@ def _size(image: Image) -> int:
 
 
 def _walk(
-    images: Images, txn: Txn, scopes: list[bytes], sort: ListKey, *, reverse: bool, after: bytes | None, value: bytes
+    images: Images,
+    txn: Txn,
+    query: ListQuery,
+    scopes: list[bytes],
+    sort: ListKey,
+    *,
+    reverse: bool,
+    after: bytes | None,
+    value: bytes,
 ) -> Iterator[tuple[bytes, str]]:
     """(place, UUID) in order. The table of numbers has no scopes."""
     if sort == "number":
-        return images.catalogue.walk_numbers(txn, reverse=reverse, after=after)
-    return images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
+        entries = images.catalogue.walk_numbers(txn, reverse=reverse, after=after)
+    else:
+        entries = images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
+    return substitutes.merged(entries, query, lambda image: _place(image, sort), reverse=reverse, after=after)
 
 
 def _place(image: Image, sort: ListKey) -> bytes:
@@ -229,7 +247,7 @@ def _listed(
 ) -> Image | None:
     """The image with its present status, if it belongs into the list. `scopes` are those of the list, if the image was
     not found in them."""
-    image = images.catalogue.shared(txn, uuid)
+    image = substitutes.read(images, txn, query, uuid)
     if image is None or not query.matches(shown := images.present(image)) or not images.lists(who, image):
         return None
     return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
@@ -301,9 +319,9 @@ async def _by_first_key(
     after = _before_group_of(mark, query) if mark else None
     while True:
         txn, start, read = images.store.committed(), after, []
-        for place, uuid in images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=start):
+        for place, uuid in _walk(images, txn, query, scopes, sort, reverse=reverse, after=start, value=b""):
             after = place
-            if (image := images.catalogue.shared(txn, uuid)) is not None:
+            if (image := substitutes.read(images, txn, query, uuid)) is not None:
                 read.append((image, images.present(image)))
             if len(read) >= _READ_AHEAD or turn.is_over():
                 break

@@ -63,6 +63,8 @@ class ListQuery:
     all_zones: bool = False
     # Only the images with these UUIDs, whichever zones list them.
     uuids: frozenset[str] | None = None
+    # What this list shows in place of the catalogue's images, by UUID (`zonegw.images.substitutes`).
+    substitutes: dict[str, Image | None] = field(default_factory=dict)
 
     def matches(self, image: Image) -> bool:
         for predicate in self.predicates:

@@ -1,5 +1,6 @@
 """The use cases on metadata: images, quotas and metadata definitions."""
 
+from zonegw.blobs.predecessors import Predecessors
 from zonegw.database.subsystem import Database
 from zonegw.images import images, metadefs
 from zonegw.images.activity import Activity
@@ -19,10 +20,11 @@ class Metadata(Subsystem):
         activity: Activity,
         bounds: Bounds,
         events: Events | None,
+        predecessors: Predecessors,
     ) -> None:
         config, self._db = db.config, db
         self.images = images.Images(
-            db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events
+            db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events, predecessors
         )
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.reached, self.images.turns, events)

@@ -8,7 +8,8 @@ from aiohttp import web
 from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.copies.cache_management import CacheManagement
-from zonegw.errors import NotFound
+from zonegw.copies.holdings import HeldImages
+from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
 from zonegw.operators.app import json_response
 
@@ -16,7 +17,10 @@ from zonegw.operators.app import json_response
 class CacheHandlers:
     """Handlers of /cache."""
 
-    def __init__(self, images: Images, cache: DataCache, cached: CachedImages, management: CacheManagement) -> None:
+    def __init__(
+        self, images: Images, cache: DataCache, cached: CachedImages, management: CacheManagement, held: HeldImages
+    ) -> None:
+        self._held = held
         self._images = images
         self._cache = cache
         self._cached = cached
@@ -29,6 +33,8 @@ class CacheHandlers:
             web.post("/cache/{image}/unpin", self.unpin),
             web.post("/cache/{image}/evict", self.evict),
             web.post("/cache/{image}/prefetch", self.prefetch),
+            web.put("/cache/{image}/file", self.seed),
+            web.get("/public-images", self.public_images),
         ]
 
     async def list(self, request: web.Request) -> web.Response:
@@ -63,6 +69,21 @@ class CacheHandlers:
         self._management.fetch(image["uuid"])
         await self._cached.durable()
         return json_response(self._row(image["uuid"], None))
+
+    async def seed(self, request: web.Request) -> web.Response:
+        """Pin the image with the data in the body, whose `size` may be in the query."""
+        uuid, size = self._uuid(request), request.query.get("size", "")
+        try:
+            is_taken = await self._management.seed(
+                uuid, int(size) if size.isdecimal() else None, request.content.iter_any()
+            )
+        except OSError as error:
+            raise BadRequest(f"nothing was kept of the file: {error}") from None
+        await self._cached.durable()
+        return json_response(self._row(uuid, None) | {"state": "cached" if is_taken else "stored"})
+
+    async def public_images(self, request: web.Request) -> web.Response:
+        return json_response(self._held.details())
 
     async def unpin(self, request: web.Request) -> web.Response:
         uuid = self._uuid(request)

@@ -129,7 +129,7 @@ class DataHandlers:
         return json_response({"image": uuid, "stores": stores})
 
     def _row(self, trashed: TrashRow) -> dict[str, Any]:
-        evidence = self._trash.evidence(trashed, is_confirmed=self._registry.up)
+        evidence = self._trash.evidence(self._images.store.read(), trashed, is_confirmed=self._registry.up)
         times = {"deleted_us": trashed["since_us"], "left_s": evidence.left_s, "is_last": trash.is_last(trashed)}
         return _described(trashed["image"], trashed["locations"]) | times | _reasons(evidence)
 

@@ -15,7 +15,8 @@ UploadRow = TypedDict(
     {
         "uuid": str, "store": NotRequired[str], "zone": NotRequired[str], "from": NotRequired[str],
         "since_us": NotRequired[int], "holder": NotRequired[str], "project": NotRequired[str | None],
-        "is_staged": NotRequired[bool], "is_copy": NotRequired[bool], "epoch": NotRequired[int],
+        "is_staged": NotRequired[bool], "is_copy": NotRequired[bool], "is_prefetched": NotRequired[bool],
+        "epoch": NotRequired[int],
     },
 )  # fmt: skip
 """Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone.
@@ -61,6 +62,7 @@ class GarbageRow(TypedDict):
     placed_by: NotRequired[str]
     sha512: NotRequired[str]
     is_orphan: NotRequired[bool]
+    is_spare: NotRequired[bool]
     since_us: int
     store: NotRequired[str]
     number: NotRequired[int | None]
@@ -74,11 +76,12 @@ class StagedRow(StoredLocation):
 
 
 Standing = Literal[
-    "undecided", "successor_missing",
+    "undecided", "successor_missing", "spare",
     "unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted",
 ]  # fmt: skip
 """What is known of a copy. `undecided`: the registry has not been asked. `successor_missing`: the registry counts on a
-newer copy that the store lacks. The others are the registry's (`raftreg.state.schema.Standing`)."""
+newer copy that the store lacks. `spare`: it was prefetched, and a permanent copy exists.
+The others are the registry's (`raftreg.state.schema.Standing`)."""
 
 
 class CopyRef(TypedDict):
@@ -115,6 +118,7 @@ class TrashRow(TypedDict):
     delay_ms: NotRequired[int]
     kept_bytes: NotRequired[int]
     lent_until_us: NotRequired[int]
+    is_overdue: NotRequired[bool]  # the delay is over, and `due_ms` is only the next review
 
 
 DeletionStatus = Literal["live", "deleted", "unknown"]

@@ -48,6 +48,7 @@ class Location(TypedDict):
     sha512: ReadOnly[str | None]
     status: ReadOnly[Literal["active", "pending", "deleted"]]
     placed_by: NotRequired[ReadOnly[str]]
+    prefetched: NotRequired[ReadOnly[bool]]
 
 
 class StoredLocation(Location):
@@ -137,3 +138,4 @@ class Image(Attributes):
     parked: NotRequired[bool]
     os_glance_importing_to_stores: NotRequired[str]
     os_glance_failed_import: NotRequired[str]
+    os_glance_predecessor_of: NotRequired[str]

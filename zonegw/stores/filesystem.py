@@ -13,7 +13,7 @@ import re
 import shutil
 import threading
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from os.path import realpath
@@ -51,6 +51,8 @@ _MEASURING_SHARE = 0.002
 _DRAFT, _DRAFT_MAX_S = ".draft", 86_400
 # How a directory fails that is not mounted, or whose server restarts.
 _AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
+# A deduplicating store frees space only with its next garbage collection.
+_FREEING_LOOKS, _FREEING_LOOK_S = 100, 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
@@ -79,6 +81,8 @@ class FilesystemStore:
         # Whether the directory is not the one that was used before: its file system may not be mounted.
         self.is_absent = False
         self._make_room: Callable[[int, int], None] = lambda _device, _size: None
+        self._give_way: Callable[[int, str], Awaitable[bool]] = lambda _size, _key: asyncio.sleep(0, False)
+        self._asking = asyncio.Lock()
         self._writing: set[str] = set()
         # Keys of failed writes whose files are yet to be removed.
         self._discarding: set[str] = set()
@@ -100,6 +104,10 @@ class FilesystemStore:
     def on_lack(self, make_room: Callable[[int, int], None]) -> None:
         """`make_room(device, size)` frees so many bytes on the file system of this store, if it can."""
         self._make_room = make_room
+
+    def on_full(self, give_way: Callable[[int, str], Awaitable[bool]]) -> None:
+        """`give_way(size, key)` returns whether so many bytes are being freed in the background for that write."""
+        self._give_way = give_way
 
     def _measured(self, directories: str) -> int:
         return sum(size for _, size, _ in self._files_in(directories))
@@ -252,7 +260,7 @@ class FilesystemStore:
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
-        await self._check_room(size or 0, measure=True)
+        await self._check_room(key, size or 0, measure=True)
         if key in self._discarding:
             raise StoreAway(f"data store {self.name} has yet to remove an earlier attempt to write these data")
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
@@ -265,7 +273,7 @@ class FilesystemStore:
                 await writer.open()
             async for batch in batches(body, lambda: min(self._chunk_bytes, self._share_bytes() // 2)):
                 held = sum(map(len, batch))
-                await self._check_room(held)
+                await self._check_room(key, held)
                 taken += held
                 self._count(held)
                 with self._translated():
@@ -311,7 +319,7 @@ class FilesystemStore:
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
 
-    async def _check_room(self, size: int, *, measure: bool = False) -> None:
+    async def _check_room(self, key: str, size: int, *, measure: bool = False) -> None:
         """Without `measure`, the disk is asked only if it had no room after the last write."""
         if self.is_absent:
             raise StoreAway(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
@@ -322,10 +330,28 @@ class FilesystemStore:
                 if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
                     self._make_room((await self.disk.call(self.directory.stat)).st_dev, wanted)
                     await self.disk.call(self._measure_free)
+        if self.room() < size:
+            await self._await_room(key, size)
         if (lack := self._lack(size)) is not None:
             logger.warning("an upload to data store %s is refused: %s", self.name, lack)
             self._refused_bytes = size
             raise StorageFull(lack)
+
+    async def _await_room(self, key: str, size: int) -> None:
+        """Writes ask one after the other, so that no more is removed than they need."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.upload_wait_max_s), self._asking:
+                while self.room() < size and await self._give_way(size - self.room(), key):
+                    for _ in range(_FREEING_LOOKS):
+                        await asyncio.sleep(_FREEING_LOOK_S)
+                        with self._translated():
+                            await self.disk.call(self._measure_free)
+                        if self.room() >= size:
+                            return
+
+    def room(self) -> int:
+        """The bytes that can still be written, as of the last measurement."""
+        return min(self.max_bytes - self.used_bytes, self.free_bytes - self._disk_reserve_bytes)
 
     def _lack(self, size: int) -> str | None:
         if self.used_bytes + size > self.max_bytes:

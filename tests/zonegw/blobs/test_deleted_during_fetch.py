@@ -98,7 +98,7 @@ async def test_an_image_deleted_during_its_prefetch_leaves_nothing(cluster: Regi
         await asyncio.wait_for(fetch.received.wait(), 20)
         await deleted(fra, ams, image)
         fetch.released.set()
-        await asyncio.wait_for(fra.gateway.copies.prefetch._queue.join(), 20)
+        await until(lambda: not fra.gateway.copies.prefetch.is_running(image["id"]), "the end of the prefetch")
         assert leftovers(fra) == ({}, [], [])
 
 

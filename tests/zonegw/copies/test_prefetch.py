@@ -37,7 +37,7 @@ async def test_data_of_a_new_public_image_are_prefetched_and_pinned(cluster: Reg
             await cached(fra, image)
         await until(lambda: fra.gateway.machine.blobs.cached.is_pinned(base["id"]), "the pin")
         await fra.seen(large, status="active")
-        await until(lambda: fra.gateway.copies.prefetch._queue.empty(), "nothing to wait")
+        await looked(fra)
         assert not is_cached(fra, private)
         assert not is_cached(fra, large)
         # The zone is offline now, and can still boot the image.
@@ -106,17 +106,11 @@ async def test_evicted_images_are_prefetched_again_only_if_the_policy_says_so(
 
 
 async def looked(zone: Zone) -> None:
-    """Wait for a complete scan of the catalogue."""
-    prefetch, find_all, done = zone.gateway.copies.prefetch, zone.gateway.copies.prefetch._find_all, asyncio.Event()
-
-    async def counted() -> None:
-        await find_all()
-        done.set()
-
-    prefetch._find_all = counted  # type: ignore[method-assign]
+    """Wait for a complete scan of the catalogue that finds nothing to fetch."""
+    prefetch, earlier = zone.gateway.copies.prefetch, zone.gateway.copies.prefetch.builds
     prefetch.scan()
-    await asyncio.wait_for(done.wait(), 20)
-    await prefetch._queue.join()
+    await until(lambda: prefetch.builds is not earlier, "the scan")
+    await until(lambda: not any(build.is_due for build in prefetch.builds.values()), "all fetches")
 
 
 @pytest.mark.slow
@@ -152,7 +146,7 @@ async def test_an_image_whose_size_the_registry_lacks_is_skipped(
         at = {"zone": "ams", "store": "default", "key": "0" * 32}
         active = {"name": "n", "visibility": "public", "status": "active"}
         image = await client.create_image(attributes=active, locations=[at])
-        await until(lambda: fra.gateway.copies.prefetch.refused > 0, "the image to be refused")
+        await until(lambda: fra.gateway.copies.prefetch.failed > 0, "the image to be refused")
         assert await operator(fra, capsys, "cache", "pin", image["uuid"]) is None
         assert (fra.gateway.failed.done(), fra.gateway.machine.blobs.cached.pinned_bytes) == (False, 0)
 

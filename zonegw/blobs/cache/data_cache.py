@@ -13,7 +13,7 @@ import asyncio
 import logging
 import os
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -26,10 +26,11 @@ from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
 from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
-from zonegw.errors import Conflict, DataUnavailable
+from zonegw.errors import Conflict, DataUnavailable, StorageFull
 from zonegw.fair_queue import FairQueue
 from zonegw.records import Location
 from zonegw.stores.disk import Disk, DiskHangs, File
+from zonegw.stores.interface import mint_key
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +54,8 @@ class DataCache:
         self._files = self._found()
         images.found(self._files.keys())
         self._hits: Counter[str] = Counter()
-        self.misses = 0
+        # The `version` changes with the set of files.
+        self.misses = self.version = 0
         # Wakes the prefetch.
         self.scan_due = asyncio.Event()
         self._fetch_listeners: list[Callable[[str, int, bool], None]] = []
@@ -252,13 +254,25 @@ class DataCache:
         """Delete the file; clients that read it keep their open descriptor."""
         if self._files.pop(key, None) is not None:
             remove(self._directory / key)
+            self._changed()
             self._images.evicted(key)
             del self._hits[key]
 
+    def _changed(self) -> None:
+        self.version += 1
+        self.scan_due.set()
+
+    def rename(self, key: str, new_key: str) -> None:
+        """The data have lost their location, and are those of another one. Raises OSError."""
+        if (known := self._images.of(key)) is not None and new_key not in self._files and self.path(key):
+            (self._directory / key).rename(self._directory / new_key)
+            self._files[new_key] = self._files.pop(key)
+            self._images.evicted(key)
+            self._images.fetched(known.uuid, new_key, known.size, known.sha512 or "", known.md5)
+            self._changed()
+
     def discard_damaged(self, key: str) -> None:
         """Serve this file no more. Pinned data are fetched again at once, others when a client asks for them."""
-        if self._is_pinned(key):
-            self.scan_due.set()
         self.evict(key)
 
     def _drop_part(self, uuid: str) -> None:
@@ -376,7 +390,30 @@ class DataCache:
             self.evict(known.key)
         fetch.part.path.rename(self._directory / key)
         self._files[key] = fetch.size
-        return self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
+        self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
+        return self._changed()
+
+    async def take(self, expected: Expected, body: AsyncIterator[bytes]) -> None:
+        """Take a pinned image's data from an operator, and end a prefetch of them. Raises WrongData, StorageFull."""
+        if not self._fits(expected.size, True, 0):
+            raise StorageFull("the disk of the data cache has no free space for the image")
+        make_room = partial(self.give_way, self._directory, expected.size + self._limits.disk_reserve_bytes)
+        fetch = Fetch(expected, Part(self._incoming, expected.uuid, mint_key()), self.disk, True, make_room)
+        try:
+            async for piece in body:
+                await fetch.append(piece)
+                if fetch.received > expected.size:
+                    break
+            self._keep(fetch, *await fetch.finish())
+        except BaseException:
+            fetch.fail(DataUnavailable("the file was not taken"))
+            remove(fetch.part.path)
+            raise
+        fetch.file.close()
+        if (running := self._fetches.get(expected.key)) and running.has_begun and not running.progress.wanted:
+            tasks = [task for task in self._tasks if task.get_name() == f"fetch {expected.key}" and task.cancel()]
+            await asyncio.gather(*tasks, return_exceptions=True)
+        self._drop_part(expected.uuid)
 
     async def close(self) -> None:
         for task in list(self._tasks):

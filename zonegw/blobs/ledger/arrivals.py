@@ -72,6 +72,11 @@ class Arrivals:
         return any(row is not None and "from" not in row and row.get("store") == store for row in rows)
 
     @staticmethod
+    def is_prefetching(txn: Txn, name: str) -> bool:
+        """Whether the object with this name is a prefetched copy on its way, or one of its packs."""
+        return bool((txn.row(TABLE, name[:32].encode()) or {}).get("is_prefetched"))
+
+    @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:
         """All arrivals. Those of releases without leases have the holder ""."""
         for key, packed in list(txn.scan(TABLE)):

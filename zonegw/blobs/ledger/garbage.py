@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 
 from zonegw.blobs.ledger import owners
-from zonegw.database.store import Txn
+from zonegw.database.store import Txn, pack
 from zonegw.records import KEY_MAX_BYTES, GarbageRow, Location
 
 # Copies at gateways of a group that were away when the data were deleted. The key of a row says all (`copy_of`).
@@ -89,6 +89,15 @@ class Garbage:
         """Add what is given to the `GarbageRow` of listed data. With a `ground`, their removal is logged."""
         if more := {name: value for name, value in (("ground", ground), ("image", image), ("epoch", epoch)) if value}:
             txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | more)
+
+    @staticmethod
+    def note_spare(txn: Txn, key: str) -> None:
+        """The listed data were a prefetched copy. The registry isn't asked: it only repeats what this zone has said."""
+        txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_spare": True})
+
+    @staticmethod
+    def is_spare(txn: Txn, key: bytes) -> bool:
+        return pack("is_spare") + pack(True) in (txn.get("garbage", key) or b"")  # a damaged row fails later
 
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
         """List data of this zone of which nothing is known."""

@@ -13,6 +13,7 @@ from zonegw.blobs.keys import is_adopted, is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.staged import StagedData
+from zonegw.database import prefetched
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Txn
 from zonegw.records import Image, Location
@@ -40,7 +41,12 @@ class Reclaim:
         for location in image["locations"] if image is not None else ():
             if location["zone"] != self._zone or not is_valid(location["key"]):
                 continue
-            if "placed_by" in location:
+            if image and "prefetched" in location and prefetched.get(txn, uuid) is None:  # the database was lost
+                prefetched.put(
+                    txn, uuid, {"location": location, "registered": location, "created_at": image["created_at"]}
+                )
+                self._here(txn, image, location)
+            elif "placed_by" in location:
                 self._deposited(txn, cast("Image", image), location)
             elif not self._garbage.has_caught_up() or self._is_newly_adopted(txn, location["key"]):
                 self._here(txn, cast("Image", image), location)

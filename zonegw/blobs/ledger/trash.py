@@ -9,7 +9,7 @@ from raftreg.service import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
-from zonegw.database import level, listing, replicas
+from zonegw.database import former_names, level, listing, replicas
 from zonegw.database.quarantine import skipped
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import Txn, u64, unpack
@@ -50,9 +50,10 @@ class Trash:
         is_replica, keep_ms = self._zone in replicas.of(image), replicas.keep_s(image, self._zone) * 1000
         delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
         may_be_last = replicas.may_be_last(image, self._zone)
+        evidence = Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)
         if (trashed := self.get(txn, image["uuid"])) is not None:
             self.remove(txn, trashed)
-        elif reasons(Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)):
+        elif reasons(evidence._replace(is_predecessor=bool(former_names.retained(txn, image["uuid"])))):
             trashed = {"image": image, "locations": [], "since_us": now_us, "due_ms": self.clock.now_ms() + delay_ms}
             self.clock.save(txn)
         else:
@@ -67,7 +68,7 @@ class Trash:
             txn.after_commit(self._on_last_copy)
         # From this level on, no gateway of an earlier release removes rows without counting them.
         if is_replica and level.in_force(txn) >= replicas.SERVERS_LEVEL:
-            trashed["kept_bytes"] = sum(_stored_bytes(txn, location) for location in trashed["locations"])
+            trashed["kept_bytes"] = sum(stored_bytes(txn, location) for location in trashed["locations"])
         _add(txn, trashed)
         return True
 
@@ -82,6 +83,7 @@ class Trash:
             new["due_ms"], new["delay_ms"] = _NEVER_MS, left_ms
         elif new.pop("delay_ms", None) is not None:
             new["due_ms"] = self.clock.now_ms() + left_ms
+            new.pop("is_overdue", None)
             self.clock.save(txn)
         if new != trashed:
             self.remove(txn, trashed)
@@ -89,6 +91,11 @@ class Trash:
             if is_last(new):
                 txn.after_commit(self._on_last_copy)
         return new
+
+    def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:
+        """The delay is over, but something else retains the data: review them again then."""
+        self.remove(txn, trashed)
+        _add(txn, trashed | {"due_ms": self.clock.now_ms() + int(seconds * 1000) + 1, "is_overdue": True})
 
     def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
         """In the order of their UUIDs, after this one."""
@@ -126,11 +133,12 @@ class Trash:
 
     def left_s(self, trashed: TrashRow) -> float:
         """Seconds until the delay ends, if the gateway keeps running. Of a last copy: the whole delay."""
-        left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
+        left_ms = trashed.get("delay_ms", 0 if "is_overdue" in trashed else trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
 
-    def evidence(self, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
-        return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed)
+    def evidence(self, txn: Txn, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
+        is_predecessor = former_names.retained(txn, trashed["image"]["uuid"]) is not None
+        return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed, is_predecessor=is_predecessor)
 
 
 def standing_of(trashed: TrashRow) -> Standing:
@@ -189,7 +197,7 @@ def _sums_key(project: str | None) -> bytes:
     return b"kept.sums." + listing.hashed(project or "")
 
 
-def _stored_bytes(txn: Txn, location: Location) -> int:
+def stored_bytes(txn: Txn, location: Location) -> int:
     row = manifests.get(txn, location["key"])
     return (location["size"] or 0) if row is None or row.added_bytes is None else row.added_bytes
 

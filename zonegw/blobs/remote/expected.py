@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import random
 import re
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -14,6 +15,8 @@ from zonegw.records import Location
 # The cache's directory for unfinished files. No key may have its name.
 INCOMING = "incoming"
 _PLAIN_KEY = re.compile(r"[A-Za-z0-9._-]{1,170}")
+# Beside the first prefetched copy. During a partition, a client waits for each source in turn.
+_SPARE_SOURCES_MAX = 4
 
 
 class WrongData(DataUnavailable):
@@ -73,7 +76,9 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
     DataUnavailable if none is usable."""
     problem, copies = "the image has no data in any zone", []
     size = sha512 = md5 = None
-    for at in locations:
+    spare = [at["key"] for at in locations if "prefetched" in at and at["status"] == "active"][1:]
+    left_out = random.sample(spare, max(0, len(spare) - _SPARE_SOURCES_MAX))
+    for at in (at for at in locations if at["key"] not in left_out):
         own_size = image_size if at["size"] is None else at["size"]
         pairs = ((size, own_size), (sha512, at["sha512"]), (md5, at["md5"]))
         if not is_plain_key(at["key"]):

@@ -1,0 +1,90 @@
+"""Builds: the public images as prefetch sees them. Which it fetches, whereto, and in which order."""
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import NamedTuple
+
+from raftreg.service import public_images
+from raftreg.service.public_images import Why
+from zonegw.config.gateway import Config
+from zonegw.database import listing
+from zonegw.records import Image
+
+# As in "Debian 12 (20260101)" or "debian-12-2026-01-01".
+_DATE = re.compile(r"[ _-]?(\([0-9][0-9._-]*\)|20[0-9]{2}-?[01][0-9]-?[0-3][0-9][0-9._-]*)\Z")
+
+
+class Place(Enum):
+    CACHE = auto()
+    PIN = auto()
+    COPY = auto()  # an ordinary one, which stays
+    PREFETCHED_COPY = auto()
+
+
+class Target(NamedTuple):
+    """`store` None is the default one. `is_default`: no [cache.prefetch] has chosen the target."""
+
+    place: Place
+    store: str | None = None
+    is_default: bool = False
+
+    @property
+    def is_store(self) -> bool:
+        return self.place in (Place.COPY, Place.PREFETCHED_COPY)
+
+
+def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -> Target | Why:
+    """Where the settings want the image's data, or why nowhere."""
+    rules, may_prefetch = config.cache.prefetch, holds_public and level >= public_images.LEVEL
+    if not listing.is_listed(image, config.zone):
+        return "not_configured"
+    if rules is not None and image["visibility"] in rules.visibility:
+        if not rules.match(image):
+            return "too_large"
+        if config.prefetch_store is None:
+            return Target(Place.PIN if rules.pin else Place.CACHE)
+        return Target(Place.PREFETCHED_COPY if may_prefetch else Place.COPY, config.prefetch_store)
+    if holds_public and image["visibility"] == "public":
+        return Target(Place.PREFETCHED_COPY if may_prefetch else Place.PIN, is_default=True)
+    return "not_configured"
+
+
+class Build(NamedTuple):
+    """What a scan keeps of an image. `lack` is why the zone doesn't hold it. It `is_due` if prefetch has work to do."""
+
+    uuid: str
+    number: int | None
+    owner: str | None
+    name: str
+    kind: tuple[str | None, ...]
+    size: int
+    created_at: int
+    is_base_image: bool
+    is_superseded: bool
+    is_due: bool
+    lack: Why | None
+
+
+def kind_of(image: Image) -> tuple[str | None, ...]:
+    """Equal for the builds of one operating system, as far as their metadata tell."""
+    if "os_distro" not in (properties := image["properties"]):
+        return image["owner"], _DATE.sub("", image["name"] or "")
+    return image["owner"], *map(properties.get, ("os_distro", "os_version", "architecture"))
+
+
+def ranked(builds: Iterable[Build]) -> list[Build]:
+    """In the order of fetching: the newest build of each kind, then the second of each, and superseded ones last.
+
+    A new zone has seen no name move. So a build is also superseded if a newer one has its name without the date.
+    """
+    newer, generations, ranks = set[tuple[str | None, str]](), Counter[tuple[object, ...]](), []
+    for build in sorted(builds, key=lambda build: -build.created_at):
+        is_superseded = build.is_superseded or (build.owner, _DATE.sub("", build.name)) in newer
+        if build.is_base_image and build.name:
+            newer.add((build.owner, build.name))
+        generations[build.kind, is_superseded] += 1
+        rank = is_superseded, not build.is_base_image, generations[build.kind, is_superseded]
+        ranks.append((rank, build._replace(is_superseded=is_superseded)))
+    return [build for _, build in sorted(ranks, key=lambda pair: pair[0])]

@@ -1,0 +1,105 @@
+"""Holdings: which base images this zone can boot during a partition, for its status and for the registry's view."""
+
+import asyncio
+import logging
+from collections import Counter
+from typing import Any
+
+from raftreg.service import public_images
+from raftreg.service.public_images import WHY, Holdings
+from zonegw.blobs.predecessors import Predecessors
+from zonegw.copies.builds import Build
+from zonegw.copies.prefetch import Prefetch
+from zonegw.database.subsystem import Database
+from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+_LOOK_S = 1.0
+
+
+class HeldImages:
+    """Reads the last scan of the `prefetch`. One background task, `run`."""
+
+    def __init__(self, db: Database, prefetch: Prefetch, predecessors: Predecessors, link: Uplink) -> None:
+        self._db, self._prefetch, self._predecessors, self._link = db, prefetch, predecessors, link
+        self._scan: object = None
+        self._newest: list[Build] = []
+        self._link_changes = 0
+        link.on_link_change(self._link_changed)
+
+    def _link_changed(self, _is_up: bool) -> None:
+        self._link_changes += 1
+
+    def _base_images(self) -> list[Build]:
+        if (scan := self._prefetch.builds) is not self._scan and scan is not None:
+            found = sorted(
+                (build for build in scan.values() if build.is_base_image), key=lambda build: -build.created_at
+            )
+            self._scan, self._newest = scan, found[: public_images.IMAGES_MAX]
+        return self._newest
+
+    def _lacking(self) -> list[tuple[Build, public_images.Why, str]]:
+        return [(build, *lack) for build in self._base_images() if build.lack and (lack := self._prefetch.lack(build))]
+
+    def _replaced(self) -> dict[str, str]:
+        """The UUIDs of the predecessors that this zone holds, by successor."""
+        return {
+            rollout.holders[0]["uuid"]: rollout.predecessor[0]["uuid"]
+            for rollout in self._predecessors.rollouts(self._db.store.committed())
+            if rollout.holders and rollout.predecessor
+        }
+
+    def document(self) -> dict[str, int]:
+        """For the status, which needs no token and so names no image."""
+        return {
+            "public_images_held": sum(build.lack is None for build in self._base_images()),
+            "public_images_lacking": sum(why != "superseded" for _, why, _ in self._lacking()),
+        }
+
+    @property
+    def problem(self) -> str | None:
+        errors = [error for _, why, error in self._lacking() if why == "no_space" and error]
+        if not errors:
+            return None
+        return f"no space for {len(errors)} of them: {errors[0]}. Add space, or hide or delete old builds"
+
+    def details(self) -> dict[str, Any]:
+        """For operators."""
+        replaced, names = self._replaced(), Counter(build.name for build in self._base_images() if build.name)
+        lacking = [
+            {"image": build.uuid, "name": build.name, "why": why, "predecessor": replaced.get(build.uuid),
+             "detail": error if why != "fetching" and error else WHY[why]}
+            for build, why, error in self._lacking() if why != "superseded"
+        ]  # fmt: skip
+        return {"lacking": lacking, "equal_names": sorted(name for name, count in names.items() if count > 1)}
+
+    def _holdings(self) -> Holdings:
+        held = [build.number for build in self._base_images() if build.number and build.lack is None]
+        prefetches, replaced = self._predecessors.prefetches(self._db.store.committed()), self._replaced()
+        holdings = Holdings(prefetches=prefetches, held=held, lacking={}, replaced=[])
+        for build, why, _ in self._lacking():
+            if build.number:
+                holdings["lacking"].setdefault(why, []).append(build.number)
+                holdings["replaced"] += [build.number] if build.uuid in replaced else []
+        return holdings
+
+    async def run(self) -> None:
+        """Keep the registry's report up to date; never returns."""
+        sent: object = None
+        db, link = self._db, self._link
+        while True:
+            await asyncio.sleep(_LOOK_S + link.slack_s)
+            if not (link.up and link.level >= public_images.LEVEL and db.feed_state.is_current):
+                continue
+            due = self._holdings(), db.catalogue.epoch(db.store.committed()), self._link_changes
+            if due == sent or (sent is None and not self._base_images()):
+                continue
+            try:
+                sent = ()  # a request that fails may have been applied
+                await link.report_holdings(due[0])
+                sent = due
+            except (RegistryAway, RegistryRefused) as error:
+                logger.warning("the registry can't be told which public images this zone holds: %s", error)
+                await asyncio.sleep(db.config.limits.retry_delay_max_s)

@@ -1,0 +1,100 @@
+"""Pins: keeps this gateway's cache in step with the catalogue, and never drops the last bytes of a pinned image."""
+
+import logging
+from collections.abc import Callable, Collection
+
+from raftreg.service.public_images import Why
+from zonegw.blobs.cache.cached_images import POLICY, CachedImage
+from zonegw.blobs.hashes import sha512_of
+from zonegw.blobs.remote.expected import is_plain_key
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.builds import Place, Target
+from zonegw.copies.copier import Copier
+from zonegw.database import former_names
+from zonegw.database.quarantine import skipped
+from zonegw.database.subsystem import Database
+from zonegw.records import Image
+from zonegw.stores.disk import File
+
+logger = logging.getLogger(__name__)
+
+
+class Pins:
+    """A part of `Prefetch`."""
+
+    def __init__(self, db: Database, blobs: Blobs) -> None:
+        self._store, self._catalogue, self._limits, self._zone = (
+            db.store,
+            db.catalogue,
+            db.config.limits,
+            db.config.zone,
+        )
+        self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
+
+    def is_due(self, image: Image) -> bool:
+        """Whether an operator waits for the data, or pinned ones are to be fetched or rescued."""
+        known, zones = self._cached.get(image["uuid"]), [at["zone"] for at in image["locations"]]
+        if known is None or known.asked or self._is_orphaned(known):
+            return known is not None
+        is_far = bool(zones) and self._zone not in zones and image["status"] == "active"
+        return is_far and known.pinned is not None and not self._cache.has(image["locations"])
+
+    def _is_orphaned(self, known: CachedImage) -> bool:
+        """Whether the cached data have lost their location."""
+        return known.key is not None and not self._cached.has_data(known.uuid, known.key)
+
+    def settle(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
+        """Drop the data of deleted images, and the policy's pins that it no longer wants. Returns the images that are
+        due. An image that is only missing may return with a resync."""
+        due = []
+        for known in self._cached.all():
+            with skipped(f"cached image {known.uuid}"):
+                read, uuid = self._store.read(), known.uuid
+                if former_names.retained(read, uuid):
+                    continue
+                if self._catalogue.registered(read, uuid) is None and self._catalogue.is_used(read, uuid):
+                    self._cache.forget(uuid, [])
+                elif (image := self._catalogue.get(read, uuid)) is not None:
+                    self._settle(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
+                    due += [uuid] if self.is_due(image) else []
+                elif known.pinned == POLICY:
+                    self._cache.unpin(uuid)
+        return due
+
+    def _settle(self, known: CachedImage, image: Image, target: Target | Why) -> None:
+        is_stored = self._predecessors.is_stored(self._store.read(), image)
+        if known.key is not None and self._is_orphaned(known):
+            is_same = image["size"] == known.size and sha512_of(image) in (None, known.sha512)
+            keys = [at["key"] for at in image["locations"] if at["status"] == "active" and is_plain_key(at["key"])]
+            if known.pinned is None or is_stored or not is_same:
+                self._cache.evict(known.key)
+            elif keys:
+                self._cache.rename(known.key, keys[0])
+            else:
+                return  # for `rescue`
+        if known.pinned != POLICY:
+            return
+        if not isinstance(target, Target) or target.place is Place.CACHE:
+            self._cache.unpin(known.uuid)
+        elif target.is_store and is_stored:
+            self._cache.forget(known.uuid, [])
+
+    async def rescue(self, copier: Copier, image: Image, *, is_prefetched: bool) -> bool:
+        """Make a copy of pinned data whose zone was retired. False: the image has none. Raises GatewayError."""
+        known = self._cached.get(image["uuid"])
+        if not (known and known.key and self._is_orphaned(known) and (path := self._cache.path(known.key))):
+            return False
+        body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
+        await copier.keep(image, body, is_prefetched=is_prefetched)
+        logger.warning("image %s had no copy left: its pinned data are a copy in this zone now", image["uuid"])
+        return True
+
+    def make_room(self, size: int, superseded: list[str]) -> None:
+        """Unpin superseded builds, in their order, if a pin of `size` bytes fits then. A rollback pins them again."""
+        pinned = [known for known in map(self._cached.get, superseded) if known and known.pinned == POLICY]
+        pinned = [known for known in pinned if not self._is_orphaned(known)]
+        lack = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes
+        for known in pinned if lack <= sum(known.size for known in pinned) else ():
+            if lack > 0:
+                known.prefetched, lack = False, lack - known.size
+                self._cache.unpin(known.uuid)

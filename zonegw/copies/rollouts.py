@@ -1,0 +1,103 @@
+"""The leader follows each rollout to its end: it decides whether tenants wait for the successor's data, and releases
+the predecessor. Time counts only while the changefeed runs, so nothing ends during a partition."""
+
+import asyncio
+import time
+
+from zonegw.blobs.predecessors import Rollout
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.prefetch import Prefetch
+from zonegw.database import former_names
+from zonegw.database.former_names import FormerName
+from zonegw.database.subsystem import Database
+from zonegw.records import Image
+from zonegw.sync.uplink import Uplink
+
+LOOK_S = 0.5
+# Between the two renames of a swap, and between a client's look-up and its download.
+GAP_MAX_S = 60.0
+# For a successor to be created, after the name has become vacant.
+VACANCY_MAX_S = 3600.0
+_PROBE_S, _PROBED_MAX = 30.0, 3
+
+
+class Rollouts:
+    """One background task, `run`."""
+
+    def __init__(self, db: Database, blobs: Blobs, prefetch: Prefetch, link: Uplink) -> None:
+        self._store, self._feed, self._zone, self._prefetch, self._link = (
+            db.store,
+            db.feed_state,
+            db.config.zone,
+            prefetch,
+            link,
+        )
+        self._predecessors, self._client = blobs.predecessors, blobs.machine.link.client
+        # Since when a row has been in its present phase; by zone, the last probe and its time.
+        self._since: dict[object, float] = {}
+        self._probes: dict[str, tuple[bool, float]] = {}
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            successors = [rollout.holders[0] for rollout in self._rollouts() if rollout.holders and rollout.is_waiting]
+            awaited = {image["uuid"]: await self._is_awaited(image) for image in successors}
+            since, self._since = self._since if self._link.up and self._feed.is_current else {}, {}
+            for rollout in self._rollouts():
+                for row, image in rollout.formers:
+                    phase = (
+                        row["uuid"],
+                        row["name"],
+                        row["revision"],
+                        bool(rollout.holders),
+                        rollout.has_arrived,
+                        not image,
+                    )
+                    self._since[phase] = began = since.get(phase, time.monotonic())
+                    is_awaited = awaited.get(rollout.holders[0]["uuid"]) if rollout.holders else None
+                    self._follow(rollout, row, image, time.monotonic() - began, is_awaited)
+
+    def _rollouts(self) -> list[Rollout]:
+        return self._predecessors.rollouts(self._store.read())
+
+    def _is_coming(self, uuid: str) -> bool:
+        build = (self._prefetch.builds or {}).get(uuid)
+        if build is None or not build.is_base_image:  # it has no data yet, or was not scanned
+            return self._predecessors.prefetches(self._store.read())
+        return (self._prefetch.lack(build) or ("fetching",))[0] in ("fetching", "unreachable", "failed")
+
+    async def _is_awaited(self, successor: Image) -> bool:
+        """Tenants don't wait for data that nothing fetches, as long as a download can."""
+        if not self._link.up or self._is_coming(successor["uuid"]):
+            return True
+        zones = [at["zone"] for at in successor["locations"] if at["zone"] and at["status"] == "active"]
+        for zone in zones[:_PROBED_MAX]:
+            if zone not in self._probes or time.monotonic() > self._probes[zone][1] + _PROBE_S:
+                self._probes[zone] = await self._client.reaches(zone), time.monotonic()
+            if self._probes[zone][0]:
+                return False
+        return successor["status"] == "active"
+
+    def _follow(
+        self, rollout: Rollout, row: FormerName, image: Image | None, age_s: float, is_awaited: bool | None
+    ) -> None:
+        is_held = image is not None and self._predecessors.holds(self._store.read(), image)
+        if rollout.has_arrived:
+            is_over = "deleted" not in row or age_s > GAP_MAX_S
+        elif not is_held:
+            is_over = age_s > GAP_MAX_S and not self._prefetch.is_running(row["uuid"])
+        else:
+            is_expected = bool(rollout.holders) and self._predecessors.is_expected(rollout.holders[0])
+            is_over = age_s > VACANCY_MAX_S and not is_expected
+        new: FormerName = row | {"is_recent": row["is_recent"] and age_s <= GAP_MAX_S}
+        if is_awaited is not None:
+            new["is_awaited"] = is_awaited
+        if not is_over and new == row:
+            return
+        with self._store.transaction() as txn:
+            (former_names.remove if is_over else former_names.put)(txn, new)
+            is_renamed = image is not None and "deleted" not in row and image["name"] != row["name"]
+            if is_over and rollout.holders and is_renamed:
+                former_names.note_superseded(txn, row["uuid"])
+            txn.after_commit(self._prefetch.scan)

@@ -1,0 +1,231 @@
+"""The leader's care of prefetched copies: it admits them, registers them, and gives up their space.
+
+In a store with files they take at most half of the space that other data leave. Other stores don't tell their free
+space, so `data_pinned_max_bytes` bounds them. Superseded builds make room for current ones, and all do for uploads.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple
+
+from raftreg.service import public_images
+from zonegw.blobs import retention
+from zonegw.blobs.ledger import prefetched_copies, trash, unregistered
+from zonegw.blobs.retention import GROUNDS, Evidence, Reason
+from zonegw.blobs.steps import Handlers, Step
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.copier import Copier
+from zonegw.database import prefetched, replicas
+from zonegw.database.origin import holds_public
+from zonegw.database.quarantine import skipped
+from zonegw.database.subsystem import Database
+from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, StorageFull
+from zonegw.records import Image, Location
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+# A superseded build is registered only while it has fewer copies. Else each freed place would be taken again.
+_COPIES_MIN = 3
+
+
+class GiveWay(Step[bool]):
+    """The write of `key` lacks `size` bytes in these stores. True: space is being freed."""
+
+    stores: list[str]
+    size: int
+    key: str
+
+
+class _Copy(NamedTuple):
+    image: Image
+    location: Location
+    stored_bytes: int
+
+
+class SpareCopies:
+    """One background task, `run`."""
+
+    def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
+        self._db, self._store, self._catalogue, self._limits = db, db.store, db.catalogue, db.config.limits
+        self._blobs, self._own, self._ledger, self._link = blobs, blobs.own_stores, blobs.ledger, link
+        self._wake = asyncio.Event()
+        self._order: list[str] = []
+        self._superseded: list[str] = []
+        self._predecessors: Collection[str] = ()
+        # By UUID, the store and size of running copies, and what the registry was sent last.
+        self._coming: dict[str, tuple[str, int, Copier]] = {}
+        self._sent: dict[str, object] = {}
+        self._paused_until = 0.0
+        self._own.on_lack(self._ask_for_space)
+        link.on_link_change(lambda _is_up: self._wake.set())
+
+    def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
+        """`order` has all builds, `superseded` some of them; both begin with the least useful."""
+        self._order, self._superseded, self._predecessors = order, superseded, predecessors
+        self._wake.set()
+
+    def _copies(self, uuids: Iterable[str] | None = None, stores: Collection[str] | None = None) -> list[_Copy]:
+        """Also those of deleted images."""
+        read, found = self._store.read(), []
+        for uuid in prefetched.uuids(read) if uuids is None else uuids:
+            with skipped(f"the prefetched copy of image {uuid}"):
+                if (at := prefetched.location(read, uuid)) and (stores is None or at["store"] in stores):
+                    trashed = self._ledger.trash.get(read, uuid)
+                    image = self._catalogue.get(read, uuid) or (trashed["image"] if trashed else None)
+                    found += [_Copy(image, at, trash.stored_bytes(read, at))] if image else []
+        return found
+
+    # Admission.
+
+    @asynccontextmanager
+    async def space_for(self, image: Image, store: str | None, replaced: int, copier: Copier) -> AsyncIterator[None]:
+        """Reserve space for a copy, after which a predecessor gives up `replaced` bytes. Raises StorageFull."""
+        uuid, size, name = image["uuid"], image["size"] or 0, self._own.chosen(store).name
+        if time.monotonic() < self._paused_until:
+            raise StorageFull(f"uploads have needed the space in store {name}")
+        self._coming[uuid] = name, size, copier
+        try:
+            lack = self._excess(name, replaced)
+            if uuid in self._superseded:
+                is_admitted = max(lack, self._superseded_excess() + size) <= 0
+            else:
+                is_admitted = lack <= 0 or await self._release(self._copies(self._superseded, [name]), lack)
+            if not is_admitted:
+                has_files = isinstance(self._own.get(name), FilesystemStore)
+                bound = "half of the available space" if has_files else "limits.data_pinned_max_bytes"
+                raise StorageFull(f"public images would take more than {bound} in store {name}")
+            yield
+        finally:
+            del self._coming[uuid]
+
+    def _excess(self, name: str, replaced: int = 0) -> int:
+        """The bytes that copies must give up in this store."""
+        coming = sum(size for store, size, _ in self._coming.values() if store == name)
+        held = coming + sum(copy.stored_bytes for copy in self._copies(stores=[name]))
+        if not isinstance(store := self._own.get(name), FilesystemStore):
+            return held - replaced - self._limits.data_pinned_max_bytes
+        free = store.room() - coming
+        return max(-free, (held - free) // 2 - replaced)
+
+    def _superseded_excess(self) -> int:
+        return sum(copy.stored_bytes for copy in self._copies(self._superseded)) - self._limits.data_pinned_max_bytes
+
+    # Giving up space.
+
+    async def _ask_for_space(self, stores: list[str], size: int, key: str) -> bool:
+        """At any gateway."""
+        with suppress(GatewayError):
+            if holds_public(self._db.config, self._store.committed()):
+                return await self._blobs.ingest.ask(GiveWay(stores, size, key))
+        return False
+
+    def handlers(self) -> Handlers:
+        return {GiveWay: self._give_way}
+
+    async def _give_way(self, step: GiveWay) -> bool:
+        if self._ledger.arrivals.is_prefetching(self._store.read(), step.key):
+            return False
+        coming = {uuid: entry for uuid, entry in self._coming.items() if entry[0] in step.stores}
+        places = {uuid: place for place, uuid in enumerate([*self._order, *self._predecessors])}
+        copies = sorted(self._copies(stores=step.stores), key=lambda copy: places.get(copy.image["uuid"], -1))
+        if step.size > sum(copy.stored_bytes for copy in copies) + sum(size for _, size, _ in coming.values()):
+            return False
+        self._paused_until = time.monotonic() + self._limits.prefetch_scan_s
+        stopped = [await copier.interrupt(uuid) for uuid, (_, _, copier) in coming.items()]
+        return any(stopped) or await self._release(copies, step.size, for_upload=True)
+
+    async def _release(self, copies: list[_Copy], size: int, *, for_upload: bool = False, partly: bool = False) -> bool:
+        """Remove the first copies that free `size` bytes; none if all would not be enough, unless `partly`.
+
+        A zone with a permanent copy must answer, or these could be the last bytes. Only an upload during a partition
+        takes the catalogue's word for it.
+        """
+        zones = sorted({zone for copy in copies for zone in self._originals(copy.image)})
+        if self._link.up or not for_upload:
+            answers = await asyncio.gather(*map(self._reaches, zones))
+            zones = [zone for zone, answer in zip(zones, answers, strict=True) if answer]
+        chosen = []
+        for copy in self._copies(copy.image["uuid"] for copy in copies):
+            is_spare = not self._originals(copy.image).isdisjoint(zones)
+            evidence = Evidence(
+                "spare" if is_spare else "live", is_predecessor=copy.image["uuid"] in self._predecessors
+            )
+            if size > 0 and not retention.reasons(evidence, [Reason.PREDECESSOR] if for_upload else ()):
+                chosen.append(copy)
+                size -= copy.stored_bytes
+        if size > 0 and not partly:
+            return False
+        for image, _, _ in chosen:
+            with self._store.transaction() as txn:
+                prefetched_copies.replace(txn, self._catalogue, self._ledger.garbage, image, None, GROUNDS["spare"])
+                if (trashed := self._ledger.trash.get(txn, image["uuid"])) and len(trashed["locations"]) == 1:
+                    self._blobs.deletions.purge(txn, trashed, GROUNDS["spare"])
+                txn.after_commit(self._blobs.cache.scan_due.set)
+        return True
+
+    async def _reaches(self, zone: str) -> bool:
+        return zone == self._own.zone or await self._blobs.machine.link.client.reaches(zone)
+
+    def _originals(self, image: Image) -> set[str]:
+        """The zones whose permanent copies make this zone's prefetched one dispensable."""
+        zone = self._own.zone
+        if zone in (image["home_zone"], *replicas.of(image)) or unregistered.row_of(self._store.read(), image["uuid"]):
+            return set()
+        return {at["zone"] for at in image["locations"] if at["zone"] and prefetched.is_permanent(image, at)}
+
+    # Background.
+
+    async def run(self, is_wanted: Callable[[Image], bool]) -> None:
+        """Never returns. `is_wanted`: whether the settings want a prefetched copy of the image."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            try:
+                await self._register_all()
+            except RegistryAway:
+                await asyncio.sleep(self._limits.retry_delay_max_s)
+                self._wake.set()
+            await self._trim(is_wanted)
+
+    async def _trim(self, is_wanted: Callable[[Image], bool]) -> None:
+        copies, read = self._copies(), self._store.read()
+        live = (copy for copy in copies if not self._ledger.trash.get(read, copy.image["uuid"]))
+        if unwanted := [copy for copy in live if not is_wanted(copy.image)]:
+            await self._release(unwanted, 1 + sum(copy.stored_bytes for copy in unwanted), partly=True)
+        for name in filter(self._own.has, {copy.location["store"] for copy in copies}):
+            if not self._coming and (excess := max(self._excess(name), self._superseded_excess())) > 0:
+                await self._release(self._copies(self._superseded, [name]), excess, partly=True)
+
+    async def _register_all(self) -> None:
+        for uuid in list(prefetched.uuids(self._store.read())):
+            with skipped(f"the prefetched copy of image {uuid}"):
+                await self._register(uuid)
+
+    async def _register(self, uuid: str) -> None:
+        read = self._store.committed()
+        row, own = prefetched.get(read, uuid), prefetched.location(read, uuid)
+        if (image := self._catalogue.registered(read, uuid)) is None and own is None:
+            with self._store.transaction() as txn:
+                prefetched.forget(txn, uuid)
+            self._sent.pop(uuid, None)
+        if row is None or image is None or not self._link.up or self._link.level < public_images.LEVEL:
+            return
+        own = prefetched.in_zone(image, self._own.zone)
+        if own == row["registered"] or (row["registered"] is None and not self._has_place(image)):
+            return
+        if self._sent.get(uuid) != (state := (own, image["version"], self._catalogue.epoch(read))):
+            try:
+                await self._link.set_prefetched(uuid, own)
+            except RegistryRefused as error:
+                logger.info("the registry has not recorded the prefetched copy of image %s: %s", uuid, error)
+            self._sent[uuid] = state
+
+    def _has_place(self, image: Image) -> bool:
+        others = [at for at in image["locations"] if at["zone"] != self._own.zone]
+        is_needed = sum(at["status"] == "active" for at in others) < _COPIES_MIN or self._own.zone in replicas.of(image)
+        return is_needed or (len(others) < public_images.LOCATIONS_MAX and image["uuid"] not in self._superseded)

@@ -1,0 +1,115 @@
+"""Former names: which public images have lately lost their name, or share it with a newer image of their owner.
+
+A row is written in the transaction of that change, so no reader sees a name move without it.
+`zonegw.blobs.predecessors` reads the rows, and `zonegw.copies.rollouts` ends them.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import NotRequired, TypedDict
+
+from zonegw.database import listing
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Txn
+from zonegw.records import Image
+
+_ROWS, _SUPERSEDED = b"former_name.", b"superseded."
+OPEN = ("public", "community")
+"""The visibilities with which every project can download an image."""
+# Lists read all rows. More exist only for a moment, as after a mass delete.
+_ROWS_MAX = 1024
+_NAMESAKES_MAX = 32
+
+Find = Callable[[Txn, str], Image | None]
+
+
+class FormerName(TypedDict):
+    """The image had the name at its `revision`. While the row `is_recent`, a second rename may be on its way.
+    `is_awaited`: whether tenants are to wait for the successor's data; missing until the leader has decided.
+    `deleted` is the last version of a deleted image whose data are retained."""
+
+    uuid: str
+    owner: str
+    name: str
+    revision: int
+    is_recent: bool
+    is_awaited: NotRequired[bool]
+    deleted: NotRequired[Image]
+
+
+def key_of(uuid: str, name: str) -> bytes:
+    return _ROWS + uuid.encode() + listing.hashed(name)
+
+
+def put(txn: Txn, row: FormerName) -> None:
+    txn.put_row("meta", key_of(row["uuid"], row["name"]), row)
+
+
+def remove(txn: Txn, row: FormerName) -> None:
+    txn.delete("meta", key_of(row["uuid"], row["name"]))
+
+
+def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
+    """Those of one image, or all."""
+    prefix, found = _ROWS + uuid.encode(), []
+    for key, data in islice(txn.scan("meta", prefix, listing.successor(prefix)), _ROWS_MAX):
+        with skipped("a former name"):
+            found.append(txn.decode("meta", key, data))
+    return found
+
+
+def retained(txn: Txn, uuid: str) -> Image | None:
+    """The deleted image, if its data are retained for a successor."""
+    return next((row["deleted"] for row in rows(txn, uuid) if "deleted" in row), None)
+
+
+def is_superseded(txn: Txn, uuid: str) -> bool:
+    return txn.get("meta", _SUPERSEDED + uuid.encode()) is not None
+
+
+def note_superseded(txn: Txn, uuid: str) -> None:
+    """Another image has taken the name. That holds until this one is renamed again."""
+    txn.put_row("meta", _SUPERSEDED + uuid.encode(), True)
+
+
+def may_stand_in(image: Image) -> bool:
+    return image["status"] == "active" and image["visibility"] in OPEN
+
+
+def namesakes(txn: Txn, find: Find, owner: str, name: str, *, is_prefix: bool = False) -> Iterator[Image]:
+    """The owner's public images that this zone lists with the name, hidden ones too; the newest first."""
+    value = listing.text_value(name)[: -1 if is_prefix else None]
+    for _, uuid in islice(listing.walk(txn, [listing.PUBLIC], "name", reverse=True, value=value), _NAMESAKES_MAX):
+        if (image := find(txn, uuid)) and image["owner"] == owner and (is_prefix or image["name"] == name):
+            yield image
+
+
+def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
+    """Readers see `after` in place of `before`."""
+    lost, gained = _offered_as(before, zone), _offered_as(after, zone)
+    # No build follows under a name that a new build had before its rollout, or an old one after it.
+    was_superseded = before and lost != gained and txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
+    was_provisional = lost and gained and lost[1].startswith(gained[1])
+    if before is not None and may_stand_in(before):
+        if after is not None and not (may_stand_in(after) and after["owner"] == before["owner"]):
+            for row in rows(txn, before["uuid"]):
+                remove(txn, row)
+        elif lost and not (was_superseded or was_provisional):
+            _note(txn, before, *lost)
+    if after is not None and gained and lost != gained:
+        txn.delete("meta", key_of(after["uuid"], gained[1]))
+        with skipped("an image of the same name"):
+            older = (image for image in namesakes(txn, find, *gained) if image["created_at"] < after["created_at"])
+            if previous := next(filter(may_stand_in, older), None):
+                _note(txn, previous, *gained)
+
+
+def _note(txn: Txn, image: Image, owner: str, name: str) -> None:
+    put(txn, FormerName(uuid=image["uuid"], owner=owner, name=name, revision=image["revision"], is_recent=True))
+
+
+def _offered_as(image: Image | None, zone: str | None) -> tuple[str, str] | None:
+    """Owner and name, if tenants find the image by that name."""
+    if image is None or image["visibility"] != "public" or image["os_hidden"] or not listing.is_listed(image, zone):
+        return None
+    return (image["owner"], image["name"]) if image["owner"] and image["name"] else None

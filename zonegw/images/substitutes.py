@@ -1,0 +1,38 @@
+"""The catalogue as one list reads it: for tenants, predecessors take the place of builds that have not arrived."""
+
+import heapq
+from collections.abc import Callable, Iterator
+
+from zonegw.access.identity import Identity
+from zonegw.database import listing
+from zonegw.database.store import Txn
+from zonegw.images.images import Images
+from zonegw.images.query import ListQuery
+from zonegw.records import Image
+
+Entries = Iterator[tuple[bytes, str]]
+
+
+def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> dict[str, Image | None]:
+    """A query that doesn't match the predecessor gets the true images, and so does one that asks for a UUID."""
+    found: dict[str, Image | None] = {}
+    for uuid, (image, replaces, is_listed) in images.stand_ins(who).items() if listing.PUBLIC in scopes else ():
+        if is_listed and query.matches(image) and images.lists(who, image):
+            found |= dict.fromkeys(replaces if query.uuids is None and query.number is None else ()) | {uuid: image}
+    return found
+
+
+def read(images: Images, txn: Txn, query: ListQuery, uuid: str) -> Image | None:
+    return query.substitutes[uuid] if uuid in query.substitutes else images.catalogue.shared(txn, uuid)
+
+
+def merged(
+    entries: Entries, query: ListQuery, place_of: Callable[[Image], bytes], *, reverse: bool, after: bytes | None
+) -> Entries:
+    """The entries of an index, with each predecessor at the place of the name under which it stands in."""
+    if not query.substitutes:
+        return entries
+    places = ((place_of(image), uuid) for uuid, image in query.substitutes.items() if image is not None)
+    due = (entry for entry in places if after is None or (entry[0] < after if reverse else entry[0] > after))
+    others = (entry for entry in entries if entry[1] not in query.substitutes)
+    return iter(heapq.merge(others, sorted(due, reverse=reverse), reverse=reverse))

@@ -50,7 +50,8 @@ class SingleZone:
 
     DATABASE = ("data",)
 
-    def __init__(self, directory, zone, cluster, http, store):
+    def __init__(self, directory, zone, cluster, http, store, options=None):
+        self._settings = QUICK | (options or {})
         self.directory, self.zone, self._cluster, self._http, self._store = directory, zone, cluster, http, store
         self.uplink = Link(zone, cluster.url("a").removeprefix("https://"), "127.0.0.1:0")
         self.home, self.link, self._gateway = directory / "a", None, None
@@ -58,7 +59,7 @@ class SingleZone:
     async def _options(self):
         await self.uplink.enable()
         reachable = SimpleNamespace(urls=[f"https://{self.uplink.listen}"], tls=self._cluster.tls)
-        return {"registry": reachable, "zone": self.zone, "more": self._store, **QUICK}
+        return {"registry": reachable, "zone": self.zone, "more": self._store, **self._settings}
 
     async def set_up(self):
         advertised, file = settings(self.home, **await self._options()).advertise, self.home / "zonegw.toml"
@@ -265,17 +266,19 @@ class Peers:
 
 
 @contextlib.asynccontextmanager
-async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, deduplicates=False):
-    """`has_group` and `store` are of ams."""
+async def recovery_site(
+    directory, *, peers="a", has_group=False, store=FILES, deduplicates=False, options=None, level=FEATURE_LEVEL
+):
+    """`has_group`, `store` and the `options` for `settings` are of ams."""
     more = "deduplicate = true\n" * deduplicates
     async with contextlib.AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(registry(directory, peers, level=FEATURE_LEVEL))
+        cluster = await stack.enter_async_context(registry(directory, peers, level=level))
         connector = aiohttp.TCPConnector(force_close=True)
         http = await stack.enter_async_context(
             aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(WAIT_S))
         )
         fra = SingleZone(directory / "fra", "fra", cluster, http, FILES + more)
-        ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more)
+        ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more, options)
         for zone in (fra, ams):
             stack.push_async_callback(zone.close)
             await zone.set_up()

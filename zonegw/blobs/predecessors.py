@@ -150,6 +150,8 @@ class Predecessors:
 
     def _is_swap(self, txn: Txn, row: FormerName) -> bool:
         """Whether another zone seems to swap names: a build is called like the vacant name with a suffix."""
-        similar = former_names.namesakes(txn, self._catalogue.shared, row["owner"], row["name"], is_prefix=True)
-        has_suffix = re.compile(re.escape(row["name"]) + r"[\W_]").match
-        return any(has_suffix(build["name"] or "") and build["home_zone"] != self._own.zone for build in similar)
+        similar = list(former_names.beginning_with(txn, self._catalogue.shared, row["name"]))
+        if any(image["name"] == row["name"] and not image["os_hidden"] for image in similar):  # of another owner
+            return False
+        far = (image for image in similar if image["owner"] == row["owner"] and image["home_zone"] != self._own.zone)
+        return any(re.match(re.escape(row["name"]) + r"[\W_]", image["name"] or "") for image in far)

@@ -31,6 +31,7 @@ logger = logging.getLogger(__name__)
 
 # A superseded build is registered only while it has fewer copies. Else each freed place would be taken again.
 _COPIES_MIN = 3
+_FREEING_S = 2.0
 
 
 class GiveWay(Step[bool]):
@@ -61,6 +62,8 @@ class SpareCopies:
         self._coming: dict[str, tuple[str, int, Copier]] = {}
         self._sent: dict[str, object] = {}
         self._paused_until = 0.0
+        # The last write for which space was freed, and when.
+        self._giving_way, self._served = asyncio.Lock(), ("", -_FREEING_S)
         self._own.on_lack(self._ask_for_space)
         link.on_link_change(lambda _is_up: self._wake.set())
 
@@ -130,6 +133,14 @@ class SpareCopies:
     async def _give_way(self, step: GiveWay) -> bool:
         if self._ledger.arrivals.is_prefetching(self._store.read(), step.key):
             return False
+        async with self._giving_way:  # each gateway of a group that gets a copy of the upload asks
+            if self._served[0] != step.key or time.monotonic() > self._served[1] + _FREEING_S:
+                if not await self._free(step):
+                    return False
+                self._served = step.key, time.monotonic()
+        return True
+
+    async def _free(self, step: GiveWay) -> bool:
         coming = {uuid: entry for uuid, entry in self._coming.items() if entry[0] in step.stores}
         places = {uuid: place for place, uuid in enumerate([*self._order, *self._predecessors])}
         copies = sorted(self._copies(stores=step.stores), key=lambda copy: places.get(copy.image["uuid"], -1))

@@ -76,12 +76,20 @@ def may_stand_in(image: Image) -> bool:
     return image["status"] == "active" and image["visibility"] in OPEN
 
 
-def namesakes(txn: Txn, find: Find, owner: str, name: str, *, is_prefix: bool = False) -> Iterator[Image]:
+def namesakes(txn: Txn, find: Find, owner: str, name: str) -> Iterator[Image]:
     """The owner's public images that this zone lists with the name, hidden ones too; the newest first."""
-    value = listing.text_value(name)[: -1 if is_prefix else None]
-    for _, uuid in islice(listing.walk(txn, [listing.PUBLIC], "name", reverse=True, value=value), _NAMESAKES_MAX):
-        if (image := find(txn, uuid)) and image["owner"] == owner and (is_prefix or image["name"] == name):
-            yield image
+    named = _by_name(txn, find, listing.text_value(name), reverse=True)
+    return (image for image in named if (image["owner"], image["name"]) == (owner, name))
+
+
+def beginning_with(txn: Txn, find: Find, name: str) -> Iterator[Image]:
+    """The public images of all owners whose names begin like this."""
+    return _by_name(txn, find, listing.text_value(name)[:-1], reverse=False)
+
+
+def _by_name(txn: Txn, find: Find, value: bytes, *, reverse: bool) -> Iterator[Image]:
+    entries = listing.walk(txn, [listing.PUBLIC], "name", reverse=reverse, value=value)
+    return filter(None, (find(txn, uuid) for _, uuid in islice(entries, _NAMESAKES_MAX)))
 
 
 def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:

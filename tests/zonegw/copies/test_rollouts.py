@@ -1,0 +1,167 @@
+"""A rollout has no gap: tenants get the predecessor until the data of the new build have arrived."""
+
+import asyncio
+import random
+
+import pytest
+
+from tests.harness.base_images import NAME, PINS, edge_site
+from tests.harness.gateway import until
+from tests.harness.seeds import SEED
+from zonegw.copies import rollouts
+from zonegw.database import former_names
+
+pytestmark = pytest.mark.slow
+ZONES = {
+    "new": {}, "group": {"has_group": True}, "deduplicating": {"deduplicates": True},
+    "pins": {"holds": False, "store": PINS}, "copies": {"holds": False, "store": PINS + 'store = "default"\n'},
+}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def prompt(monkeypatch):
+    monkeypatch.setattr(rollouts, "LOOK_S", 0.02)
+
+
+async def swap(edge, old):
+    """The names move, and no data arrive."""
+    await edge.fra.link.disable()
+    new = await edge.publish(f"{NAME} (2)")
+    await edge.change(old, name=f"{NAME} (1)")
+    await edge.change(new, name=NAME)
+    return new
+
+
+@pytest.mark.parametrize("zone", ZONES)
+async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone, monkeypatch):
+    draw = random.Random(f"{SEED} {zone}")
+    async with edge_site(tmp_path, **ZONES[zone]) as edge:
+        current = arrived = await edge.held(await edge.publish())
+        deleted = []
+
+        async def boots():
+            if draw.random() < 0.1:
+                await edge.partition()
+                await edge.ams.stop()
+                await edge.ams.start()
+            assert await edge.boot() == arrived["id"]
+            await edge.ams.uplink.enable()
+
+        await edge.fra.link.disable()
+        orders = ["swap", "rename first", "hide", "delete last", "delete first" if zone == "new" else "swap"] * 2
+        for month, order in enumerate(draw.sample(orders, len(orders))):
+            old, dated = current, f"{NAME} ({month})"
+            if order == "swap":
+                current = await edge.publish(f"{NAME} ({month + 1})")
+            if order in ("swap", "rename first"):
+                await edge.change(old, name=dated)
+                await boots()
+            elif order == "delete first":
+                await edge.ask("DELETE", old["self"])
+                assert await edge.named() == []
+            if order == "swap":
+                await edge.change(current, name=NAME)
+            else:
+                current = await edge.publish()
+            await boots()
+            if order == "hide":
+                await edge.change(old, os_hidden=True)
+            if order == "delete last" or (order != "delete first" and draw.random() < 0.5):
+                await edge.ask("DELETE", old["self"])
+                deleted.append(old)
+            await boots()
+            assert await edge.named(user="bob") == await edge.named(user="root") == [current["id"]]
+            if draw.random() < 0.6:
+                await edge.heal()
+                arrived = await edge.held(current)
+                await edge.fra.link.disable()
+                await boots()
+        await edge.heal()
+        monkeypatch.setattr(rollouts, "GAP_MAX_S", 0.05)
+        monkeypatch.setattr(rollouts, "VACANCY_MAX_S", 0.05)
+        await edge.resolves_to(current)
+        await until(lambda: not former_names.rows(edge.ams.role.store.committed()), "all rollouts to end")
+        await until(lambda: not edge.ams.role.store.committed().count("graves"), "the trash to empty")
+        await until(lambda: not any(map(edge.files, deleted)), "the data of deleted builds to go")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_deleted):
+    async with edge_site(tmp_path) as edge:
+        others = [await edge.publish(name) for name in ("Alma", f"{NAME} !", "Rocky")]
+        old = await edge.held(await edge.publish())
+        new, ams = await swap(edge, old), edge.ams.clients
+        if is_deleted:
+            await edge.ask("DELETE", old["self"])
+            assert [await ams.status("GET", old["self"], user=user) for user in ("bob", "root")] == [404, 404]
+            assert "predecessor" in str(await edge.ams.zonegw("data", "deleted", "list"))
+        else:
+            assert await edge.named(f"{NAME} (1)") == [old["id"]]
+        by_name = [image["id"] for image in (others[0], old, *others[1:])]
+        by_age = [image["id"] for image in (*others, old)]
+        orders = {
+            "name:asc": by_name,
+            "name:desc": by_name[::-1],
+            "size:desc,name:asc": by_name,
+            "created_at:asc": by_age,
+        }
+        for sort, expected in orders.items():
+            for limit in (1, 25):
+                assert [image["id"] for image in await ams.all_pages(f"?sort={sort}&limit={limit}")] == expected
+        shown = await ams.get(old["self"])
+        assert (shown["name"], shown["os_glance_predecessor_of"]) == (NAME, new["id"])
+        assert await ams.status("HEAD", f"/v1/images/{shown['os_glance_v1_id']}") == 200
+        assert [image["id"] for image in await ams.all_pages(f"?id=in:{new['id']}")] == [new["id"]]
+        assert await ams.status("GET", new["file"]) == 503
+
+
+@pytest.mark.parametrize("end", ["deactivate", "private", "owner", "deactivate and delete", "purge"])
+async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end):
+    async with edge_site(tmp_path) as edge:
+        old = await edge.held(await edge.publish())
+        new = await swap(edge, old)
+        assert await edge.boot() == old["id"]
+        if end in ("private", "owner"):
+            await edge.change(old, **{"visibility": "private"} if end == "private" else {"owner": "third"})
+        if "deactivate" in end:
+            await edge.ask("POST", f"{old['self']}/actions/deactivate")
+        if end in ("deactivate and delete", "purge"):
+            await edge.ask("DELETE", old["self"])
+        if end == "purge":
+            await edge.ams.zonegw("data", "deleted", "purge", old["id"])
+        assert await edge.named() == [new["id"]]
+        assert (await edge.ams.clients.status("GET", old["file"]) == 200) == (end == "owner")
+
+
+async def test_the_image_of_another_owner_is_no_predecessor(tmp_path):
+    async with edge_site(tmp_path) as edge:
+        new = await swap(edge, await edge.held(await edge.publish(owner="third")))
+        assert await edge.named() == [new["id"]]
+
+
+async def test_a_vacant_name_is_bridged_through_a_partition_and_ends_after_it(tmp_path, monkeypatch):
+    async with edge_site(tmp_path) as edge:
+        old = await edge.held(await edge.publish())
+        await edge.change(old, name=f"{NAME} (1)")
+        await edge.partition()
+        await edge.ams.clients.cut_off()
+        monkeypatch.setattr(rollouts, "GAP_MAX_S", 0.1)
+        await asyncio.sleep(0.5)
+        assert await edge.boot() == old["id"]
+        await edge.heal()
+        await edge.resolves_to()
+
+
+async def test_a_zone_that_fetches_nothing_uses_its_cached_predecessor_only_during_a_partition(tmp_path):
+    async with edge_site(tmp_path, holds=False) as edge:
+        old = await edge.publish()
+        await edge.boot()
+        new = await edge.publish()
+        await edge.ask("DELETE", old["self"])
+        await edge.resolves_to(new)
+        assert await edge.ams.clients.status("GET", old["self"]) == 404
+        await edge.partition()
+        await edge.resolves_to(old)
+        assert await edge.boot() == old["id"]
+        await edge.heal()
+        await edge.resolves_to(new)

@@ -87,6 +87,24 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
 
 
 @pytest.mark.release
+def test_base_images(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide)
+        guide.sh("echo first >debian-1.raw; echo second >debian-2.raw", on=AMS)
+        guide.sh("echo second >debian-2.raw", on=FRA)
+        guide.sh(f"export OS_AUTH_TYPE=admin_token OS_TOKEN=$TOKEN OS_ENDPOINT=http://{AMS}:9292", on=AMS)
+        show = 'openstack image show -f value -c id "Debian 12"'
+        guide.run("base-images.md", "Publish from one region")
+        first = guide.sh(show, on=AMS)
+        guide.run("base-images.md", "Roll out a new build")
+        guide.values["UUID"] = second = guide.sh(show, on=AMS).strip()
+        guide.run("base-images.md", "Roll back", "Seed a zone from a file")
+        assert guide.sh(show, on=AMS) == first
+        guide.sh("systemctl stop zonegw", on=AMS)
+        assert guide.sh(f"{CURL} http://{FRA}:9292/v2/images/{second}/file", on=FRA).strip() == "second"
+
+
+@pytest.mark.release
 def test_maintenance_of_the_registry(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, peers="abc", zones=())

@@ -77,6 +77,10 @@ def _change(arguments: argparse.Namespace) -> int:
 def _outcome(verb: str, document: dict[str, Any]) -> str:
     image = document["image"]
     if verb in ("pin", "prefetch"):
-        data = "its data are cached" if document["state"] == "cached" else "its data are being fetched"
+        data = (
+            f"its data are {document['state']}"
+            if document["state"] in ("cached", "stored")
+            else "its data are being fetched"
+        )
         return f"image {image}{' is pinned' if verb == 'pin' else ''}: {data}"
     return f"image {image} is no longer {'pinned' if verb == 'unpin' else 'cached'}"

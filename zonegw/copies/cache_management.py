@@ -11,6 +11,7 @@ from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.remote.expected import WrongData, expected_of
 from zonegw.blobs.steps import Ask
 from zonegw.copies.prefetch import Prefetch, Seeded
+from zonegw.database import prefetched
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotFound
 from zonegw.images.images import Images
 from zonegw.records import Image
@@ -29,13 +30,13 @@ class CacheManagement:
         self._prefetch = prefetch
 
     def remote(self, uuid: str) -> tuple[Image, int]:
-        """An image whose data are only in other zones, and their size. Raises NotFound, Conflict."""
+        """An image without a permanent copy in this zone, and its size. Raises NotFound, Conflict."""
         image = self._images.catalogue.get(self._images.store.read(), uuid)
         if image is None:
             raise NotFound(f"no image has the UUID {uuid}")
         if not image["locations"]:
             raise Conflict(f"image {uuid} has no data yet")
-        if any(location["zone"] == self._images.zone for location in image["locations"]):
+        if any(at["zone"] == self._images.zone and "prefetched" not in at for at in image["locations"]):
             raise Conflict(f"image {uuid} has a copy in a store of this zone, so it needs no cache")
         if image["size"] is None:
             raise Conflict(f"the registry has no size for image {uuid}, so its data can't be fetched")
@@ -45,7 +46,7 @@ class CacheManagement:
         """Fetch the data in the background, after those that clients wait for. Raises NotFound, Conflict, and
         Unavailable if too many images wait."""
         image, size = self.remote(uuid)
-        if not self._cache.has(image["locations"]):
+        if not (self._cache.has(image["locations"]) or prefetched.in_zone(image, self._images.zone)):
             self._prefetch.want(uuid, size)
 
     async def seed(self, uuid: str, size: int | None, body: AsyncIterator[bytes]) -> bool:

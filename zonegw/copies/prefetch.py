@@ -62,7 +62,7 @@ class Prefetch:
     def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
         self._config, self._store, self._catalogue, self._limits = db.config, db.store, db.catalogue, db.config.limits
         self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
-        self._zone, self._link, self._level = db.config.zone, link, level.in_force(db.store.committed())
+        self._zone, self._link, self._settings = db.config.zone, link, (0, False)
         self._pins, self.spare = Pins(db, blobs), SpareCopies(db, blobs, link)
         self._scan_due, self._wake = blobs.cache.scan_due, asyncio.Event()
         self._attempts: dict[str, _Attempt] = {}
@@ -129,8 +129,8 @@ class Prefetch:
         return self._link.level or level.in_force(self._store.committed())
 
     def _heard(self, _position: Position, _age_s: float) -> None:
-        if self._level != self._link.level:
-            self._level = self._link.level
+        if self._settings != (settings := (self._link.level, holds_public(self._config, self._store.committed()))):
+            self._settings = settings
             self.scan()
 
     def handlers(self) -> Handlers:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from raftreg.service import public_images
 from zonegw.blobs import retention
+from zonegw.blobs.cache.cached_images import OPERATOR
 from zonegw.blobs.ledger import prefetched_copies, trash, unregistered
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.steps import Handlers, Step
@@ -184,7 +185,9 @@ class SpareCopies:
 
     def _originals(self, image: Image) -> set[str]:
         """The zones whose permanent copies make this zone's prefetched one dispensable."""
-        zone = self._own.zone
+        zone, cached = self._own.zone, self._blobs.machine.cached.get(image["uuid"])
+        if cached is not None and cached.pinned == OPERATOR:
+            return set()
         if zone in (image["home_zone"], *replicas.of(image)) or unregistered.row_of(self._store.read(), image["uuid"]):
             return set()
         return {at["zone"] for at in image["locations"] if at["zone"] and prefetched.is_permanent(image, at)}
@@ -205,6 +208,9 @@ class SpareCopies:
 
     async def _trim(self, is_wanted: Callable[[Image], bool]) -> None:
         copies, read = self._copies(), self._store.read()
+        device = self._store.directory.stat().st_dev if copies else None
+        beside = [store.name for store in self._own.files() if store.device == device]
+        self._store.note_spare(sum(copy.stored_bytes for copy in copies if copy.location["store"] in beside))
         live = (copy for copy in copies if not self._ledger.trash.get(read, copy.image["uuid"]))
         if unwanted := [copy for copy in live if not is_wanted(copy.image)]:
             await self._release(unwanted, 1 + sum(copy.stored_bytes for copy in unwanted), partly=True)

@@ -182,7 +182,7 @@ class Store(ABC):
         self._scarce_below_bytes = limits.disk_reserve_bytes + part_bytes
         self._make_room: Callable[[Path, int], None] = lambda _directory, _size: None
         self._commit_listeners: list[Callable[[float], None]] = []
-        self._is_full = False
+        self._is_full, self._spare_bytes = False, 0
 
     @property
     def is_writable(self) -> bool:
@@ -264,6 +264,10 @@ class Store(ABC):
         for listener in self._damage_listeners:
             listener(row)
 
+    def note_spare(self, size: int) -> None:
+        """So many bytes on this disk are of prefetched copies. They give way, so they don't make space scarce."""
+        self._spare_bytes = size
+
     def on_lack(self, make_room: Callable[[Path, int], None]) -> None:
         """`make_room(directory, size)` frees so many bytes on the file system of this store, if it can."""
         self._make_room = make_room
@@ -280,7 +284,7 @@ class Store(ABC):
     def _lack(self, reserve_bytes: int) -> str | None:
         limits, used, free = self.limits, self.used_bytes(), free_bytes(self.directory)
         scarce_above_bytes = (1 - limits.scarce_part) * limits.store_soft_limit_bytes
-        self.is_scarce = used > scarce_above_bytes or free < self._scarce_below_bytes
+        self.is_scarce = used > scarce_above_bytes or free + self._spare_bytes < self._scarce_below_bytes
         self.room_bytes = max(0, min(limits.store_soft_limit_bytes - used, free - limits.disk_reserve_bytes))
         if used > limits.store_soft_limit_bytes + reserve_bytes:
             return "the gateway's metadata quota is used up (limits.store_soft_limit_bytes); delete images"

@@ -17,7 +17,7 @@ from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners, trash
 from zonegw.blobs.predecessors import Predecessors, StandIn
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay, prefetched, replicas, rotation
+from zonegw.database import former_names, level, overlay, prefetched, replicas, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
@@ -152,8 +152,10 @@ class Images:
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
         """As `find_committed`, but a predecessor is marked as such, and is found after its delete."""
-        stand_in = self.stand_ins(who).get(uuid.lower())
-        return stand_in.image if stand_in else self.find_committed(who, uuid)
+        has_lost_name = is_uuid(uuid) and former_names.rows(self.store.committed(), uuid.lower())
+        if has_lost_name and (stand_in := self.stand_ins(who).get(uuid.lower())):
+            return stand_in.image
+        return self.find_committed(who, uuid)
 
     def stand_ins(self, who: Identity) -> dict[str, StandIn]:
         """Owners and administrators get none: their jobs would import the new build again."""

@@ -9,6 +9,7 @@ from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.holdings import HeldImages
+from zonegw.database import prefetched
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
 from zonegw.operators.app import json_response
@@ -54,7 +55,8 @@ class CacheHandlers:
     def _row(self, uuid: str, received: int | None) -> dict[str, Any]:
         image, known = self._images.catalogue.get(self._images.store.read(), uuid), self._cached.get(uuid)
         key = known.key if known else None
-        state = "fetching" if received is not None else "cached" if key else "missing"
+        uncached = "stored" if image and prefetched.in_zone(image, self._images.zone) else "missing"
+        state = "fetching" if received is not None else "cached" if key else uncached
         size = known.size if known else image["size"] if image else None
         return _described(
             uuid, size, state, name=image["name"] if image else None, gone=image is None, received=received,

@@ -15,6 +15,7 @@ from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
 from zonegw.data.subsystem import DataUseCases
 from zonegw.data.undelete import PURGED
+from zonegw.database import former_names
 from zonegw.database.store import uuid_text
 from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
 from zonegw.images.images import Images, Request, is_uuid
@@ -105,6 +106,14 @@ class DataHandlers:
 
     async def purge(self, request: web.Request) -> web.Response:
         uuid, store, deletions = _uuid(request), self._images.store, self._blobs.deletions
+        if (image := former_names.retained(store.read(), uuid)) is not None:
+            with store.transaction() as txn:
+                for name in former_names.rows(txn, uuid):
+                    former_names.remove(txn, name)
+            self._blobs.cache.forget(uuid, [])
+            if self._trash.get(store.read(), uuid) is None:  # it was only cached
+                await store.durable()
+                return json_response(_described(image, []))
         if (row := unregistered.row_of(store.read(), uuid)) is None:
             return json_response(self._row(await self._undelete.purge(uuid)))
         with store.transaction() as txn:

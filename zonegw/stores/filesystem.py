@@ -143,6 +143,8 @@ class FilesystemStore:
                     await self.disk.call(self._remove_old_drafts)
                     await self.measure()
                     measure_at = began + (time.monotonic() - began) / _MEASURING_SHARE
+                if self.free_bytes < self._disk_reserve_bytes:  # then no image can be created for an upload
+                    await self._give_way(self._disk_reserve_bytes - self.free_bytes, mint_key())
 
     def path(self, key: str) -> Path:
         """Objects that other services have named are in the directory itself, where Glance keeps them."""

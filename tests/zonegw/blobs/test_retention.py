@@ -20,9 +20,9 @@ from zonegw.records import Standing
 
 def test_only_positive_evidence_permits_a_deletion():
     assert set(get_args(OfRegistry)) < set(get_args(Standing))
-    cases = itertools.product([*get_args(Standing), "of a later release"], (0, 1), (False, True), (False, True))
+    cases = itertools.product([*get_args(Standing), "of a later release"], (0, 1), *[(False, True)] * 3)
     free = {case for case in itertools.starmap(Evidence, cases) if not reasons(case)}
-    assert free == set(map(Evidence, ("deleted", "superseded", "given_up", "unneeded")))
+    assert free == set(map(Evidence, ("deleted", "superseded", "given_up", "unneeded", "spare")))
     assert reasons(Evidence("live", 1, False, True), OF_OPERATOR) == [Reason.IN_USE, Reason.SHARED]
 
 

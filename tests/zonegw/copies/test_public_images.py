@@ -161,10 +161,12 @@ async def test_an_upload_gets_the_space_of_the_least_useful_copy(tmp_path, optio
         await edge.registered(current, "fra")
 
 
-@pytest.mark.parametrize("why", ["it would not be enough", "the home zone may be lost"])
+@pytest.mark.parametrize("why", ["it would not be enough", "the home zone may be lost", "it is pinned"])
 async def test_a_copy_keeps_its_space_if(tmp_path, why):
     async with edge_site(tmp_path, store=SMALL) as edge:
         image, data = await edge.held(await edge.publish()), b"x" * SIZE * (5 if "enough" in why else 4)
+        if "pinned" in why:
+            assert (await edge.ams.zonegw("cache", "pin", image["id"]))["state"] == "stored"
         if "lost" in why:
             await edge.fra.stop()
         path = (await edge.ams.clients.create(**FORMATS))["file"]

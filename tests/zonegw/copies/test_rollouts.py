@@ -116,8 +116,9 @@ async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_del
 
 
 @pytest.mark.parametrize("end", ["deactivate", "private", "owner", "deactivate and delete", "purge"])
-async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end):
-    async with edge_site(tmp_path) as edge:
+@pytest.mark.parametrize("zone", ["new", "pins"])
+async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
+    async with edge_site(tmp_path, **ZONES[zone]) as edge:
         old = await edge.held(await edge.publish())
         new = await swap(edge, old)
         assert await edge.boot() == old["id"]

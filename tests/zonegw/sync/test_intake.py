@@ -210,7 +210,7 @@ async def test_the_quarantine_is_bounded_and_counts_what_it_could_not_keep(feed:
 def test_the_checked_form_has_every_field_of_an_image() -> None:
     fields = {field.name for field in msgspec.structs.fields(registry_images._Image)}
     for_readers = {"parked", "unregistered", "os_glance_importing_to_stores", "os_glance_failed_import"}
-    assert fields == set(Image.__annotations__) - for_readers
+    assert fields == set(Image.__annotations__) - for_readers - {"os_glance_predecessor_of"}
     registry_images.check(image())
 
 

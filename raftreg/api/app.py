@@ -31,7 +31,7 @@ from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
 from raftreg.api.level import Level, Raising
 from raftreg.api.metadefs import Metadefs
-from raftreg.api.metrics import named
+from raftreg.api.metrics import named, of_base_images
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.relay import Relay
@@ -70,7 +70,10 @@ def build_app(
     config, holder = context.config, context.holder
     forwarder = Forwarder(context, holder.api_client_context(observers=False) if config.api_tls else None)
     app = RegistryAdmission(context, forwarder, answers).application(body_max_bytes=config.limits.body_bytes_max)
-    console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
+    distribution = Distribution(context)
+    console = Console(
+        context, holder.api_client_context(observers=False) if config.api_tls else None, distribution.census
+    )
     archived = Archive(context, archive)
     relay = Relay(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
@@ -79,10 +82,12 @@ def build_app(
         Imports(context), Heartbeats(context, relay), Bulk(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
         Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
-        Rules(context), Servers(context), Distribution(context), console,
+        Rules(context), Servers(context), distribution, console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
+    context.metrics.at_scrape(lambda: of_base_images(distribution.census.latest()))
+    app.cleanup_ctx.append(distribution.counting)
 
     async def end_streams(_app: web.Application) -> None:
         context.stop()

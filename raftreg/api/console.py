@@ -17,6 +17,7 @@ from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
 from raftreg.console.servers import ServerSummary
+from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
 from raftreg.state import queries, replication
 from raftreg.state.schema import Change, Zone
@@ -26,6 +27,7 @@ from raftreg.state.tables import View
 # A page asks twice a second, whatever the size of the registry and its rate of changes.
 ZONES_MAX = 500
 CHANGES_MAX = 10
+BASE_IMAGES_MAX = 5
 _CHANGED_MAX = 8
 _LATE_S = 1.0  # as on the page
 
@@ -60,8 +62,8 @@ class Console:
     The peer asks the others with its own certificate `tls`, and only for what every caller may read too.
     """
 
-    def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
-        self._context, self._tls = context, tls
+    def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages | None]) -> None:
+        self._context, self._tls, self._base_images = context, tls, base_images
         self._overview: Overview | None = None
         self._servers = ServerSummary(context.reads.view, context.now_us)
 
@@ -103,6 +105,7 @@ class Console:
             "changes": [_summary(change) for change in reversed(changes)],
             "replication": replication.report(view, context.now_us()),
             "servers": servers,
+            "base_images": _base_images(self._base_images.latest()),
             "staleness_s": context.reads.freshness()["staleness_s"],
         }
         return context.answer(request, document)
@@ -133,6 +136,20 @@ class Console:
             "silent_s": silent_s, "report": report and msgspec.structs.asdict(report),
             "problem": doubts_of(view, zone["zone"])["problem"],
         }  # fmt: skip
+
+
+def _base_images(counted: BaseImages | None) -> Document | None:
+    """Return the sums of the report on distribution, and the newest images that need attention."""
+    if counted is None:
+        return None
+    report, images = counted.report, counted.report["images"]
+    return {
+        "time": counted.time_us, "images": len(images), "complete": sum(image["complete"] for image in images),
+        "left_out": report["left_out"], "equal_names": sum(image["equal_name"] for image in images),
+        "zones_lacking": len(report["lacking"]), "zones_owing": len(report["owed"]),
+        "is_failing": any(image["lacking"].keys() & {"failed", "no_space", "unreachable"} for image in images),
+        "worst": [image for image in images if image["equal_name"] or not image["complete"]][:BASE_IMAGES_MAX],
+    }  # fmt: skip
 
 
 def _summary(change: Change) -> Document:

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 
+from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers
+from raftreg.api.context import Context, Handlers, number_parameter, refuse_unknown
+from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
-from raftreg.state import holdings, queries
+from raftreg.service.public_images import LEVEL
+from raftreg.state import distribution, holdings, queries
+from raftreg.state.values import IDENTIFIER_CHARS_MAX
 
 
 class PrefetchedBody(Body):
@@ -22,13 +30,59 @@ class HoldingsBody(Body):
 
 
 class Distribution(Handlers):
-    """Handlers of a zone's prefetched and holdings."""
+    """Handlers of /registry/v1/distribution, and of a zone's prefetched and holdings.
+
+    `census` has the report for metrics and console, which must not wait for it.
+    """
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self.census = Census(context.reads.view, partial(count_base_images, context.now_us), always=True)
+        self._reporting = asyncio.Lock()
+
+    async def counting(self, _app: web.Application) -> AsyncIterator[None]:
+        """Run the census for as long as the application."""
+        task = asyncio.create_task(self.census.run())
+        yield
+        task.cancel()
+        await asyncio.wait([task])
 
     def routes(self) -> list[web.RouteDef]:
         return [
+            web.get(f"{wire.PREFIX}/distribution", self.report, allow_head=False),
             web.post(f"{wire.PREFIX}/zones/{{zone}}/prefetched", self.set_prefetched),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/holdings", self.report_holdings),
         ]
+
+    async def report(self, request: web.Request) -> web.Response:
+        """A `DistributionReport`. All reports together take at most half of the peer's time."""
+        context, query = self._context, await self._query(request)
+        async with self._reporting:
+            steps = distribution.report(context.reads.view, context.now_us(), query)
+            while request.transport is not None:
+                began_s = time.thread_time()
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    return context.answer(request, end.value)
+                await asyncio.sleep(time.thread_time() - began_s)
+        raise ConnectionResetError("the client has gone")
+
+    async def _query(self, request: web.Request) -> distribution.Query:
+        refuse_unknown(request.query, ("image", "zone", "names", "consistency", "max_staleness"))
+        images, zones = request.query.getall("image", []), request.query.getall("zone", [])
+        names, view = number_parameter(request.query, "names"), await self._context.view(request)
+        if (level := queries.level(view)) < LEVEL:
+            raise errors.LevelNotInForce(
+                f"zones report their base images from feature level {LEVEL} on, and {level} is in force: run "
+                "`raftreg level raise`",
+                level=level,
+            )
+        for zone in zones:
+            if len(zone) > IDENTIFIER_CHARS_MAX or not queries.get_zone(view, zone) or queries.is_retired(view, zone):
+                message = f"zone {zone[:80]!r} is not registered, or is retired; `raftreg zone list` has all zones"
+                raise errors.NotFound(message, code="zone_not_found")
+        return distribution.Query(images, zones, distribution.NAMES_SHOWN if names is None else names)
 
     async def set_prefetched(self, request: web.Request) -> web.Response:
         """{"changed"}. May be repeated."""
@@ -40,6 +94,6 @@ class Distribution(Handlers):
         """{"changed"}. Every zone sends it when it connects, so the same holdings cost no command."""
         context, zone = self._context, request.match_info["zone"]
         body, view = await context.body(request, HoldingsBody), await context.view(request)
-        if holdings.read(view, zone[:100]) == body.holdings | {"epoch": context.epoch}:
+        if holdings.read(view, zone[: IDENTIFIER_CHARS_MAX + 1]) == body.holdings | {"epoch": context.epoch}:
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "report_holdings", "zone": zone, "holdings": body.holdings})

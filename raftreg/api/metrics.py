@@ -15,8 +15,9 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from raftreg import aliases
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
-from raftreg.peer.census import Zones
+from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
 from raftreg.protocol import wire
+from raftreg.state.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
 
 Document = Mapping[str, Any]
@@ -217,6 +218,26 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
         ages[f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"], from_h = one["servers"], to_h
     text = "Servers whose newest backup in another zone has an age in this range."
     yield readings("raftreg_servers_by_copy_age", text, "age", ages)
+
+
+def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
+    """The metrics of `raftreg.peer.census.count_base_images`."""
+    images, owed = (counted.report["images"], list(counted.report["owed"].items())) if counted else ([], [])
+    complete, left_out = sum(image["complete"] for image in images), counted.report["left_out"] if counted else 0
+    states = {"complete": complete, "incomplete": len(images) - complete, "left_out": left_out}
+    text = "Base images that all zones have (complete), that some lack, and that are beyond the report's limit."
+    yield readings("raftreg_base_images", text, "state", states if counted else {})
+    copies: dict[str, int] = dict.fromkeys(LACK_REASONS, 0)
+    for image in images:
+        for reason, zones in image["lacking"].items():
+            copies[reason] += zones["count"]
+    text = "Pairs of a base image and a zone that lacks it, by reason."
+    yield readings("raftreg_base_images_missing_copies", text, "reason", copies if counted else {})
+    by_zone = dict(owed[:OWING_NAMED_MAX]) | {OTHER_ZONES: sum(count for _, count in owed[OWING_NAMED_MAX:])}
+    text = "Base images that this zone is configured to hold, and lacks; after 100 such zones, summed as (other)."
+    yield readings("raftreg_base_images_lacking", text, "zone", by_zone if counted else {})
+    equal = sum(image["equal_name"] for image in images) if counted else None
+    yield reading("raftreg_base_images_equal_names", "Base images that share their name in some zone.", equal)
 
 
 def of_rules(report: Document) -> Iterator[Metric]:

@@ -62,6 +62,7 @@ ROUTES: Mapping[str, Rights] = {
     f"GET {_V1}/rules/{{rule}}/missing": _ALL,
     f"GET {_V1}/servers": _ALL,
     f"GET {_V1}/servers/{{server}}": _ALL,
+    f"GET {_V1}/distribution": _ALL,
     f"GET {_V1}/voters": _ALL,
     f"GET {_V1}/revocations": _ALL,
     f"POST {_V1}/renewal": _ALL,

@@ -37,6 +37,7 @@ exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
 (repeat the command with the --key in the message)"""
 _OF_TAIL = ",\n4 the cursor of `change tail` is too old (read all images again)"
 _OF_SERVERS = ",\n5 a server is not safe"
+_OF_DISTRIBUTION = ",\n5 a base image has not reached every zone"
 Commands = Any
 """What argparse's `add_subparsers` returns, which has no public type."""
 
@@ -49,6 +50,7 @@ def explained(examples: str) -> dict[str, Any]:
     """Return the options of a parser whose help ends with examples and exit statuses."""
     statuses = EXIT_STATUSES + (_OF_TAIL if "change tail" in examples else "")
     statuses += _OF_SERVERS if re.search("server (list|show)", examples) else ""
+    statuses += _OF_DISTRIBUTION if "image distribution" in examples else ""
     return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
 
 

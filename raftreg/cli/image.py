@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli import globalize, history
+from raftreg.cli import distribution, globalize, history
 from raftreg.cli.connection import (
     Commands,
     WrongUsage,
@@ -38,6 +38,8 @@ _EXAMPLES = """\
   raftreg image globalize --zone fra --visibility private
   raftreg image delete 0b1c2d3e-0000-4000-8000-00000000000a
   raftreg image lost --owner demo
+  raftreg image distribution
+  raftreg image distribution "Debian 13" --zone fra --zone ams --wait 30m
 """
 _COLUMNS = ("number", "uuid", "name", "status", "visibility", "owner", "home_zone", "size")
 _LOST_COLUMNS = ("number", "uuid", "name", "status", "owner", "size", "held_by")
@@ -54,6 +56,7 @@ def add(commands: Commands) -> None:
     _add_create(verbs)
     _add_update(verbs)
     globalize.add(verbs)
+    distribution.add(verbs)
     _add_delete(verbs)
     lost = add_command(
         verbs,

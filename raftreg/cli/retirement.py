@@ -19,13 +19,17 @@ from raftreg.state.servers.verdicts import EXEMPT
 # A longer table takes minutes to print. --json has all images.
 LOST_SHOWN_MAX = 1000
 _SERVERS_SHOWN_MAX = 20
+_HOLDERS_SHOWN_MAX = 10
 _LOST_COLUMNS = ("number", "uuid", "name", "owner", "size")
 _DESCRIPTION = """\
 End a zone for good. This can't be undone, and the zone's name can't be used again: try --dry-run first.
 
 The registry refuses the zone's gateways from now on. Its images get the new home, and its copies are removed from all
-images. Images without a copy in another zone are listed and stay without data; a cache is not a copy. If the command is
-interrupted, run it again. It says which servers can come back, and which replication rules end.
+images. Images without a copy in another zone are listed. From feature level 6 on, a zone that has such an image pinned
+in its cache, or has prefetched it, registers it as a copy by itself after the retirement. The other images stay without
+data: an unpinned cache entry is not a copy.
+
+It says which servers can come back, and which replication rules end. If the command is interrupted, run it again.
 
 After a restore of the registry, other zones may hold images of this zone that the registry has lost. They register
 these again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
@@ -40,6 +44,7 @@ class Report(TypedDict):
     `servers` are the zone's, None below feature level 5; `exposed` are those of other zones whose only copy it had.
     `rules` says by name what becomes of a rule. `listed`: some images have this zone among those that list them.
     `unregistered` counts, by zone, the images that it holds and the registry lacks; None: not known yet.
+    `held_by` has, by UUID of a `lost` base image, the first other zones that report holding it; None below level 6.
     """
 
     zone: str
@@ -54,6 +59,7 @@ class Report(TypedDict):
     rules: dict[str, str]
     listed: bool
     unregistered: dict[str, int | None]
+    held_by: dict[str, list[str]] | None
 
 
 def add(verbs: Commands) -> None:
@@ -81,7 +87,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     report: Report = {
         "zone": name, "new_home": new_home, "dry_run": arguments.dry_run, "was_live": zone["live"], "rehomed": 0,
         "copies_removed": 0, "lost": [], "servers": None, "exposed": 0, "rules": {}, "listed": False,
-        "unregistered": {},
+        "unregistered": {}, "held_by": None,
     }  # fmt: skip
     with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
         zones, rules = await client.zones(), (await client.rules())["rules"]
@@ -99,6 +105,8 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         with bar("other zones register the images that they hold"):
             report["unregistered"] = await unregistered.awaited(client, name)
     parts = await _fill(client, report)
+    with suppress(errors.LevelNotInForce, errors.NotFound):
+        report["held_by"] = await _holders(client, report)
     with suppress(errors.LevelNotInForce, errors.NotFound), bar("reading the servers"):
         report["servers"] = (await collect(client, None, zones=[name]))["servers"]
     if not arguments.dry_run:
@@ -141,6 +149,15 @@ async def _fill(client: Client, report: Report) -> int:
     return parts
 
 
+async def _holders(client: Client, report: Report) -> dict[str, list[str]]:
+    lost = {image["uuid"] for image in report["lost"]}
+    return {
+        image["uuid"]: others
+        for image in (await client.distribution(names=_HOLDERS_SHOWN_MAX))["images"]
+        if image["uuid"] in lost and (others := [zone for zone in image["held"]["names"] if zone != report["zone"]])
+    }
+
+
 def _print(report: Report) -> None:
     zone, lost = report["zone"], report["lost"]
     print(f"images with the new home {report['new_home']}: {report['rehomed']}")
@@ -151,6 +168,10 @@ def _print(report: Report) -> None:
         if len(lost) > LOST_SHOWN_MAX:
             print(f"and {len(lost) - LOST_SHOWN_MAX} more: use --json, or `raftreg image lost`")
         print(f"They are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves their data.")
+        if report["held_by"] is not None:
+            print("A zone that has pinned or prefetched one of them registers it as a copy after the retirement.")
+            for uuid, zones in report["held_by"].items():
+                print(f"zones that report holding {uuid} include {', '.join(zones)}")
     if report["listed"]:
         print(f"Other zones list backups that they hold. For the rest, run `raftreg image globalize --zone {zone}`.")
     _print_servers(report)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import suppress
 from typing import Any
 
+from raftreg import errors
 from raftreg.cli import level, retirement
 from raftreg.cli.connection import (
     DONE,
@@ -69,6 +71,9 @@ def _list(arguments: argparse.Namespace) -> int:
         levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
         heard = None if levels is None else {one["name"] for one in levels["members"] if one["kind"] == "gateway"}
         print_table(rows_table(_COLUMNS, (_readable(zone, heard) for zone in zones.values())))
+        with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
+            if lacking := ask(arguments, lambda client: client.distribution(names=0))["lacking"]:
+                print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
     return DONE
 
 

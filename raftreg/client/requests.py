@@ -164,13 +164,15 @@ class Requests:
         near: bool | None = None,
         answered: dict[str, str] | None = None,
         message: bytes | None = None,
+        work_s: float = 0.0,
     ) -> Document:
         """Send a request and return the decoded answer. `path` is relative to the API's prefix, or starts with it.
 
         `safe`: it may be repeated if its outcome is unknown; the default is true for reads and requests with a `key`.
         A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
         instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
-        headers of the answer. `message` is a heartbeat as a WebSocket carries it. Raises errors of `raftreg.errors`.
+        headers of the answer. `message` is a heartbeat as a WebSocket carries it. `work_s` is added to the timeout of
+        the first attempt, for an answer that takes long to compute. Raises errors of `raftreg.errors`.
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
@@ -192,7 +194,7 @@ class Requests:
             near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
         if deadline_s is None:
             deadline_s = self._deadline_s + 2 * self.endpoints.slack_s
-        answer = await self._persist(attempt, repeatable, near, deadline_s)
+        answer = await self._persist(attempt, repeatable, near, deadline_s, work_s)
         self.misses_voters &= near
         return answer
 
@@ -209,10 +211,12 @@ class Requests:
         """Return the rows of all pages by their names."""
         return {key: row async for page in self._pages(name, **params) for key, row in page[name].items()}
 
-    async def _persist(self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float) -> Document:
+    async def _persist(
+        self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float, work_s: float
+    ) -> Document:
         """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""
         deadline = time.monotonic() + deadline_s
-        patience, ever_sent = self._attempt_s + 2 * self.endpoints.slack_s, False
+        patience, ever_sent = work_s + self._attempt_s + 2 * self.endpoints.slack_s, False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         asked: set[str] = set()
         last: errors.RegistryError | None = None

@@ -1,4 +1,4 @@
-"""Counts of zones, servers and lost images, for metrics.
+"""Counts of zones, servers, base images and lost images, for metrics.
 
 They need all rows of a table, which a scrape must not read. So a scrape returns the last result and starts the next
 count, which runs in small steps beside the other work. A peer that is not scraped counts nothing.
@@ -13,9 +13,10 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from raftreg.state import queries
+from raftreg.service import public_images
+from raftreg.state import distribution, queries
 from raftreg.state.listing import Reach
-from raftreg.state.schema import ServerSums, ZoneServers
+from raftreg.state.schema import DistributionReport, ServerSums, ZoneServers
 from raftreg.state.servers import backups
 from raftreg.state.servers.report import STATES, Report
 from raftreg.state.tables import DamagedRecord, View
@@ -30,6 +31,8 @@ AWAY_NAMED_MAX = 100
 """Zones that are away and have a time series of their own."""
 SERVER_ZONES_MAX = 100
 """Zones whose servers have time series of their own, 17 each."""
+OWING_NAMED_MAX = 100
+"""Zones that lack base images and have a time series of their own."""
 OTHER_ZONES = "(other)"
 """Stands for all further zones, and for servers whose zone is unknown. No zone can have this name."""
 
@@ -98,6 +101,21 @@ def _together(zones: list[ZoneServers]) -> ZoneServers:
         "exempt": {state: sum(zone["exempt"][state] for zone in zones) for state in zones[0]["exempt"]},
         "last_run_s": max((zone["last_run_s"] for zone in zones if zone["last_run_s"] is not None), default=None),
     }
+
+
+@dataclass
+class BaseImages:
+    """The report of `raftreg image distribution`, and when its count began."""
+
+    time_us: int
+    report: DistributionReport
+
+
+def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[BaseImages | None]:
+    """None below the feature level at which zones report what they hold."""
+    if queries.level(view()) < public_images.LEVEL:
+        return None
+    return BaseImages(now_us(), (yield from distribution.report(view, now_us(), distribution.Query())))
 
 
 class Census(Generic[Result]):

@@ -93,7 +93,7 @@ def list_images(
     *,
     sort: str = "created_at",
     descending: bool = False,
-    marker: int | Tombstone | None = None,
+    marker: int | Image | Tombstone | None = None,
     limit: int,
     **filters: Any,
 ) -> tuple[list[Image], int | None]:

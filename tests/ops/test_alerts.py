@@ -73,6 +73,7 @@ def servers(state: str) -> str:
 
 WITHOUT_COPY = 'raftreg_servers_without_copy{zone="ams"}'
 OLDEST_COPY = 'raftreg_servers_oldest_copy_seconds{zone="ams"}'
+LACKING, EQUAL_NAMES = 'raftreg_base_images_lacking{zone="ams"}', "raftreg_base_images_equal_names"
 LAST_RUN = 'raftreg_servers_last_run_age_seconds{zone="ams"}'
 ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_duration_seconds"
 IMAGES = "GET /registry/v1/images"
@@ -138,6 +139,15 @@ CASES: list[tuple[str, Case]] = [
         REGISTRY, [f'{LEADER}; b raftreg_images_lost{{reason="no_copy"}} 1'],
         [f'{LEADER}; b raftreg_images_lost{{reason="zone_away"}} 9; b raftreg_images_lost{{reason="no_copy"}} 0',
          f'{LEADER}; a raftreg_images_lost{{reason="no_copy"}} 1'],
+    )),
+    ("BaseImagesLacking", Case(
+        AMS, [f"{LEADER}; b {LACKING} 1"],
+        [f"{LEADER}; b {LACKING} 1>0@350", f"{LEADER}; a {LACKING} 1",
+         f'{LEADER}; b raftreg_base_images_missing_copies{{reason="not_configured"}} 9'],
+    )),
+    ("BaseImageNamesEqual", Case(
+        REGISTRY, [f"{LEADER}; b {EQUAL_NAMES} 2"],
+        [f"{LEADER}; b {EQUAL_NAMES} 2>0@25", f"{LEADER}; b {EQUAL_NAMES} NaN", f"{LEADER}; a {EQUAL_NAMES} 2"],
     )),
     ("ReplicationLags", Case(
         REGISTRY | {"rule": "r"}, [f'{LEADER}; b raftreg_rule_oldest_missing_seconds{{rule="r"}} 22000'],

@@ -150,6 +150,26 @@ groups:
           summary: "Images of rule {{ $labels.rule }} have lacked a copy for more than six hours."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#replicationlags
 
+      # A rollout may take hours over a slow link. Only zones that are configured to hold base images have a series.
+      - alert: BaseImagesLacking
+        expr: |
+          max by (zone) (raftreg_base_images_lacking and on (job, instance) raftreg_is_leader == 1) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "Zone {{ $labels.zone }} has lacked base images for six hours."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#baseimageslacking
+
+      # A job may upload a new build under the name before it renames the old build.
+      - alert: BaseImageNamesEqual
+        expr: |
+          max by (job) (raftreg_base_images_equal_names and on (job, instance) raftreg_is_leader == 1) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Public images have equal names, so clients can't boot them by name."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#baseimagenamesequal
+
   - name: raftreg-servers
     rules:
       # Each server is behind for a while after its backup. The next two alerts say when that lasts too long.

@@ -123,6 +123,18 @@ const ADVICE = {
     "`raftreg status` shows each peer with its errors. Start those that are down, and repair the links between them.",
     "Zones keep serving their tenants meanwhile, and queue their writes.",
   ],
+  base_images: [
+    "Zones lack base images",
+    "runbooks.md#baseimageslacking",
+    "This is normal during a rollout. Until a zone has an image, it can't boot that build during a partition.",
+    "`raftreg image distribution` lists the zones and their reasons. `zonegw status` in a zone has more.",
+  ],
+  equal_names: [
+    "Base images have equal names",
+    "runbooks.md#baseimagenamesequal",
+    "Clients refuse a name that several images have. `raftreg image distribution` lists their UUIDs.",
+    "Rename, hide or delete all but one, and publish each image from one region only.",
+  ],
   zone: [
     "A zone reports trouble",
     "runbooks.md#zones",

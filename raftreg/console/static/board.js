@@ -6,7 +6,7 @@
 //   servers         the content of the first panel, if the source has one
 //   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
 //   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note,
-//                   bars: {label, share: 0 to 1, value, tone} each}
+//                   bars: {label, share: 0 to 1, value, tone} each, key: if the name is not unique}
 //   changes         {key, time, subject, verb, detail} each, unless the source has `changes()`
 //   lateInS         seconds after which a zone will have no contact, unless its heartbeat gets through
 //   parked          the number of parked writes, if the caller may decide on them
@@ -70,10 +70,10 @@ function group({ title, cards, empty }) {
   );
 }
 
-function card({ name, aside, badge, tone, facts, bars, note }) {
+function card({ name, key = name, aside, badge, tone, facts, bars, note }) {
   return h(
     "li",
-    { class: `card ${tone}`, "data-key": name },
+    { class: `card ${tone}`, "data-key": key },
     h(
       "div",
       { class: "card-head" },

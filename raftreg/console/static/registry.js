@@ -1,6 +1,7 @@
 // What the page shows of the registry. It is served as source.js; gateway.js has the same exports.
 
 import { ask } from "./api.js";
+import { baseImageCards } from "./distribution.js";
 import { bytes, count, counted, duration, LATE_S, moment, STALE_S } from "./format.js";
 import { costCards, ruleCard } from "./replication.js";
 import { serversPart } from "./servers.js";
@@ -28,7 +29,8 @@ export async function overview() {
     ruleCard(name, sums, { applying, isCurrent, zones: activity.zones }),
   );
   const replicationCards = [...ruleCards, ...costCards(activity?.zones ?? [])];
-  const problems = [servers, ...peerCards, ...zoneCards, ...ruleCards].flatMap((part) => part.problems);
+  const baseCards = baseImageCards(activity?.base_images, isCurrent);
+  const problems = [servers, ...peerCards, ...zoneCards, ...ruleCards, ...baseCards].flatMap((part) => part.problems);
   const first = (tone, text) => problems.unshift([tone, text, "peers"]);
   if (!leader) first("bad", "The registry has no leader: it accepts no writes, and its data may be old");
   else if (!isCurrent) first("warn", "This page may be old: the peer that answers it lags behind the leader");
@@ -69,6 +71,7 @@ export async function overview() {
     groups: [
       { title: "Peers", cards: peerCards },
       { title: "Zones", cards: zoneCards, empty: activity ? "No gateway has connected yet." : "Unknown." },
+      ...(baseCards.length ? [{ title: "Base images", cards: baseCards }] : []),
       ...(replicationCards.length ? [{ title: "Copies", cards: replicationCards }] : []),
     ],
     changes: activity?.changes.map(change) ?? [],

@@ -5,6 +5,7 @@ command has its type; rows have theirs because apply alone writes them. Times ar
 """
 
 from raftreg.state.schema.commands import *
+from raftreg.state.schema.distribution import *
 from raftreg.state.schema.outcomes import *
 from raftreg.state.schema.rows import *
 from raftreg.state.schema.servers import *

@@ -386,11 +386,13 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     for zone, more in (("ams", {}), ("fra", {}), ("ams", {"op": "retire_zone"})):
         offered = {"image": record, "number": number, "home": None} | more
         await checked("POST", f"zones/{zone}/offers", {"copy": offered}, accept=accept)
+    await checked("PATCH", f"images/{drilled}", {"set": {"visibility": "public"}}, accept=accept)
     holdings = {"prefetches": True, "held": [1], "lacking": {"failed": [2]}, "replaced": [2]}
     for zone in ("ams", "fra", "nowhere"):
         prefetched = {"uuid": drilled, "location": copies[1] | {"key": "prefetched"}}
         await checked("POST", f"zones/{zone}/prefetched", prefetched, accept=accept)
         await checked("PUT", f"zones/{zone}/holdings", {"holdings": holdings}, accept=accept)
+        await checked("GET", f"distribution?zone={zone}&image={drilled}&image=unknown", accept=accept)
     for result in ("failed", "excluded", "good"):
         await checked(
             "POST", "zones/ams/findings", {"findings": [finding(result, result)], "last_run": 1}, accept=accept

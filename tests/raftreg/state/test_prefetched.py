@@ -5,6 +5,7 @@ import pytest
 from raftreg.service.public_images import LOCATIONS_MAX
 from raftreg.state import holdings
 from raftreg.state.context import Context
+from tests.harness.holdings import holding
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update, uuid_of
 from tests.raftreg.state.test_offers import offer
 from tests.raftreg.state.test_rules import retire, rule, settle
@@ -27,9 +28,8 @@ def prefetched(key, zone="ams", uuid=UUID, **fields):
     return {"op": "set_prefetched", "zone": zone, "actor": {"zone": zone}, "uuid": uuid, "location": copy}
 
 
-def report(zone, held=(), *, prefetches=True, replaced=(), **lacking):
-    reported = {"prefetches": prefetches, "held": [*held], "lacking": lacking, "replaced": [*replaced]}
-    return {"op": "report_holdings", "zone": zone, "holdings": reported}
+def report(zone, held=(), **more):
+    return {"op": "report_holdings", "zone": zone, "holdings": holding(*held, **more)}
 
 
 def flags(state):

@@ -16,7 +16,7 @@ from raftreg.state.values import shown
 from tests.harness.state_life import Gateway, Life
 
 # Their results are not stored.
-READING = {"listing.py", "queries.py", "scrub.py", "validation.py"}
+READING = {"base_images.py", "listing.py", "queries.py", "scrub.py", "validation.py"}
 BY_UNICODE_TABLES = {
     "repr", "lower", "upper", "casefold", "title", "capitalize", "swapcase", "strip", "lstrip", "rstrip", "split",
     "splitlines", "isprintable", "isalpha", "isalnum", "isdigit", "isdecimal", "isnumeric", "isspace", "islower",

@@ -1,0 +1,160 @@
+"""`raftreg image distribution`: which zones have the base images."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import time
+from collections.abc import Iterator, Mapping
+
+from raftreg import errors
+from raftreg.cli.connection import AT_RISK, DONE, FAILED, Commands, add_command, ask, duration_s, print_json, rows_table
+from raftreg.cli.progress import bar
+from raftreg.client.client import Client
+from raftreg.service.printing import print_table
+from raftreg.service.public_images import IMAGES_MAX, LEVEL
+from raftreg.service.typed_values import counted, duration_in_words
+from raftreg.state.commands import ZONES_MAX
+from raftreg.state.distribution import LASTING, REASONS
+from raftreg.state.schema import DistributionReport, LackReason, SomeZones
+
+WAIT_S = 3600
+POLL_S = 1.0
+SETTLE_S = 3.0
+"""A result must last this long to end a wait: a gateway acknowledges a write before the registry has it."""
+_REMEDIES: Mapping[LackReason, str] = {
+    "not_configured": "set it there, or choose other zones with --zone",
+    "too_large": "raise that limit there, or choose other zones with --zone",
+    "no_space": "free some space there",
+    "failed": "see `zonegw status` there",
+}
+_DESCRIPTION = f"""\
+Show which zones have the data of each base image, and why the others lack them.
+
+A base image is public, active and not hidden. Only the zones that list it
+count. A zone that has it can boot it during a partition.
+
+--wait also waits for an image that has not reached the registry, or has no data
+yet. It ends early if only an operator can help the remaining zones. In scripts,
+name a new build by its UUID: until it has reached the registry, its name means
+the previous build.
+
+It needs feature level {LEVEL} (`raftreg level raise`).
+"""
+
+
+def add(verbs: Commands) -> None:
+    parser = add_command(verbs, "distribution", "which zones have the public images", _run, description=_DESCRIPTION)
+    parser.add_argument("images", nargs="*", metavar="IMAGE", help="a name or UUID; default: all base images")
+    parser.add_argument("--zone", action="append", default=[], help="only this zone; may be repeated")
+    parser.add_argument(
+        "--wait", nargs="?", const=WAIT_S, type=_wait_s, metavar="DURATION",
+        help="until all zones have the images, at most so long; default 1h",
+    )  # fmt: skip
+
+
+def _wait_s(text: str) -> int:
+    try:
+        return duration_s(text)
+    except argparse.ArgumentTypeError:
+        raise argparse.ArgumentTypeError(f"{text!r} is no duration like 30m or 2h; name images before --wait") from None
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    waits = arguments.wait is not None
+    report = ask(arguments, lambda client: (_wait if waits else _read)(client, arguments))
+    if arguments.json:
+        print_json(report)
+    else:
+        _print(report)
+    mistakes = [image["message"] for image in report["absent"] if image["state"] != "uploading"]
+    for mistake in mistakes:
+        print(f"raftreg: {mistake}", file=sys.stderr)
+    return FAILED if mistakes else DONE if report["complete"] and (report["images"] or not waits) else AT_RISK
+
+
+async def _read(client: Client, arguments: argparse.Namespace) -> DistributionReport:
+    names = ZONES_MAX if arguments.json or arguments.images else None
+    try:
+        return await client.distribution(arguments.images, arguments.zone, names=names)
+    except errors.NotFound as error:
+        if error.code == "unknown_route":
+            raise errors.LevelNotInForce(f"this needs feature level {LEVEL}: upgrade the registry first") from None
+        raise
+
+
+async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionReport:
+    deadline, changed_at = time.monotonic() + arguments.wait, time.monotonic()
+    previous, noted = None, set[str]()
+    with bar("waiting for the zones") as progress:
+        while True:
+            began = time.monotonic()
+            try:
+                report = await _read(client, arguments)
+            except (errors.Unavailable, errors.Unreachable, errors.TooManyRequests) as error:
+                if time.monotonic() >= deadline:
+                    raise
+                notes = {error.message}
+            else:
+                if report != previous:
+                    previous, changed_at = report, time.monotonic()
+                if _is_final(report) and began >= min(changed_at + SETTLE_S, deadline):
+                    return report
+                if began >= deadline:
+                    print(f"raftreg: not complete after {duration_in_words(arguments.wait)}", file=sys.stderr)
+                    return report
+                images = report["images"]
+                progress(sum(image["held"]["count"] for image in images), sum(image["zones"] for image in images))
+                notes = {image["message"] for image in report["absent"] if image["state"] != "ineligible"}
+            for note in sorted(notes - noted):
+                print(f"waiting: {note}", file=sys.stderr)
+            noted |= notes
+            await asyncio.sleep(max(POLL_S, time.monotonic() - began))
+
+
+def _is_final(report: DistributionReport) -> bool:
+    """Whether there is nothing left to wait for."""
+    if report["absent"] or not report["images"]:
+        return any(image["state"] == "ineligible" for image in report["absent"])
+    return all(reason in LASTING for image in report["images"] for reason in image["lacking"])
+
+
+def _print(report: DistributionReport) -> None:
+    if images := report["images"]:
+        rows = ({**image, "zones": f"{image['held']['count']:,} of {image['zones']:,}"} for image in images)
+        print_table(rows_table(("name", "uuid", "zones"), rows))
+    for image in images:
+        if not image["complete"]:
+            print(f"\n{image['name'] or ''!r} ({image['uuid']}) is missing in:")
+            for reason, zones in image["lacking"].items():
+                remedy = f"; {_REMEDIES[reason]}" if reason in _REMEDIES else ""
+                print(f"  {_listed(zones)}: {REASONS[reason]}{remedy}")
+            if image["predecessor"]["count"]:
+                print(f"  Its predecessor stands in for it in {_listed(image['predecessor'])}.")
+    if summary := "\n".join(_summary(report)):
+        print(f"\n{summary}" if images else summary)
+
+
+def _summary(report: DistributionReport) -> Iterator[str]:
+    images = report["images"]
+    yield from (image["message"] for image in report["absent"] if image["state"] == "uploading")
+    for name in dict.fromkeys(image["name"] for image in images if image["equal_name"]):
+        yield f"Several base images are named {name!r}, so a look-up by name fails: rename or hide all but one."
+    if superseded := sum(image["complete"] and bool(image["lacking"]) for image in images):
+        yield f"Superseded by a newer build, and not needed in every zone: {counted(superseded, 'image')}."
+    if report["left_out"]:
+        yield (
+            f"Not checked: {counted(report['left_out'], 'base image')} beyond the newest {IMAGES_MAX:,}. Hide old "
+            "builds, or name images or zones."
+        )
+    if images:
+        complete, total = sum(image["complete"] for image in images), len(images) + report["left_out"]
+        yield f"Complete: {complete:,} of {counted(total, 'base image')}."
+    elif not report["absent"]:
+        yield "There are no base images: none is public, active and not hidden."
+
+
+def _listed(zones: SomeZones) -> str:
+    more = zones["count"] - len(zones["names"])
+    return ", ".join(zones["names"]) + (f" and {more:,} more" if more else "")

@@ -1,0 +1,127 @@
+"""Which zones have each base image, and why the others lack it. Command, console and metrics all show this report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from raftreg.service.public_images import WHY
+from raftreg.state import base_images, holdings, queries
+from raftreg.state.base_images import BaseImage
+from raftreg.state.context import Context
+from raftreg.state.schema import DistributionReport, ImageDistribution, LackReason, SomeZones, Zone
+from raftreg.state.tables import View
+
+REASONS: Mapping[LackReason, str] = dict((
+    *WHY.items(),
+    ("zone_unreachable", "the zone is unreachable"),
+    ("not_reported", "the zone has not reported on it yet, or runs an older release"),
+))  # fmt: skip
+LASTING: tuple[LackReason, ...] = ("not_configured", "too_large", "superseded")
+"""Waiting doesn't end these."""
+NAMES_SHOWN = 5
+NAMES_MAX = 1_000_000
+"""Divided by the number of images, it limits each list of zones: 200 images in 5,000 zones are complete."""
+_STEP_PAIRS = 2000
+"""Pairs of a zone and an image: about a millisecond."""
+_STEP_ZONES = 100
+
+
+class Query(NamedTuple):
+    """`images` are names or UUIDs. No `images` or no `zones` means all. Each list of zones has at most `names`."""
+
+    images: Sequence[str] = ()
+    zones: Sequence[str] = ()
+    names: int = NAMES_SHOWN
+
+
+def judge(
+    zone: Zone, row: holdings.Row | None, epoch: int, images: Iterable[BaseImage]
+) -> Iterator[tuple[int, LackReason | None]]:
+    """Yield the number of each image that the zone lists, and why it lacks the data; None: it has them.
+
+    The zone's report decides, and otherwise its locations. After a restore, the old report and prefetched locations
+    prove nothing: the zone may have dropped the data since.
+    """
+    name, is_outdated = zone["zone"], row is not None and row["epoch"] != epoch
+    reported: dict[int, LackReason | None] = {}
+    if row is not None and not is_outdated:
+        reported = dict.fromkeys(row["held"])
+        for why, numbers in row["lacking"].items():
+            reported.update(dict.fromkeys(numbers, why if zone["live"] or why in LASTING else "zone_unreachable"))
+    for image in images:
+        if image.listed_in is not None and name not in image.listed_in:
+            continue
+        if image.number in reported:
+            yield image.number, reported[image.number]
+        elif name in image.copies and not (is_outdated and image.copies[name]):
+            yield image.number, None
+        else:
+            yield image.number, "not_reported" if zone["live"] else "zone_unreachable"
+
+
+def report(view: Callable[[], View], now_us: int, query: Query) -> Generator[None, None, DistributionReport]:
+    """Return the report, in short steps between which the state may change."""
+    selection = yield from base_images.select(view, now_us, query.images, query.zones)
+    tally, epoch = _Tally(selection, query.names), Context(view()).epoch()["epoch"]
+    after = None
+    while selection.images:
+        zones, after = queries.list_zones(view(), after, min(_STEP_ZONES, 1 + _STEP_PAIRS // len(selection.images)))
+        for zone in zones:
+            if "retired" not in zone and (not query.zones or zone["zone"] in query.zones):
+                tally.add(zone, holdings.read(view(), zone["zone"]), epoch)
+        yield
+        if after is None:
+            break
+    return tally.report()
+
+
+class _Tally:
+    """Adds up the verdicts of `judge` by image and by zone."""
+
+    def __init__(self, selection: base_images.Selection, names: int) -> None:
+        self._selection, self._names_max = selection, min(names, NAMES_MAX // max(1, len(selection.images)))
+        self._lacking: dict[str, int] = {}
+        self._owed: dict[str, int] = {}
+        self._images: dict[int, ImageDistribution] = {
+            number: {
+                "uuid": image.uuid, "name": image.name, "zones": 0, "held": _no_zones(), "lacking": {},
+                "predecessor": _no_zones(), "equal_name": number in selection.equal_names, "complete": True,
+            }
+            for number, image in selection.images.items()
+        }  # fmt: skip
+
+    def add(self, zone: Zone, row: holdings.Row | None, epoch: int) -> None:
+        name, replaced = zone["zone"], set(row["replaced"] if row and row["epoch"] == epoch else ())
+        faults = []
+        for number, reason in judge(zone, row, epoch, self._selection.images.values()):
+            image = self._images[number]
+            image["zones"] += 1
+            self._count(image["lacking"].setdefault(reason, _no_zones()) if reason else image["held"], name)
+            if reason and number in replaced:
+                self._count(image["predecessor"], name)
+            if reason and (reason != "superseded" or number in self._selection.required):
+                image["complete"] = False
+                faults.append(reason)
+        if faults:
+            self._lacking[name] = len(faults)
+        if row and row["prefetches"] and (owed := len(faults) - faults.count("not_configured")):
+            self._owed[name] = owed
+
+    def _count(self, zones: SomeZones, name: str) -> None:
+        zones["count"] += 1
+        if zones["count"] <= self._names_max:
+            zones["names"].append(name)
+
+    def report(self) -> DistributionReport:
+        images, absent, left_out = list(self._images.values()), self._selection.absent, self._selection.left_out
+        for image in images:
+            image["complete"] &= image["zones"] > 0
+        return {
+            "images": images, "absent": absent, "left_out": left_out, "lacking": self._lacking, "owed": self._owed,
+            "complete": not absent and not left_out and all(image["complete"] for image in images),
+        }  # fmt: skip
+
+
+def _no_zones() -> SomeZones:
+    return {"count": 0, "names": []}

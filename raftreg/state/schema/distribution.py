@@ -1,0 +1,53 @@
+"""The report on which zones have the base images."""
+
+from __future__ import annotations
+
+from typing import Literal, TypedDict
+
+from raftreg.service.public_images import Why
+
+LackReason = Why | Literal["zone_unreachable", "not_reported"]
+
+
+class SomeZones(TypedDict):
+    """How many zones there are, and the first of them by name."""
+
+    count: int
+    names: list[str]
+
+
+class ImageDistribution(TypedDict):
+    """A base image in the `zones` that list it. Of those `lacking` it, the `predecessor` zones boot an earlier build.
+
+    `equal_name`: some zone lists another base image under the same name.
+    """
+
+    uuid: str
+    name: str | None
+    zones: int
+    held: SomeZones
+    lacking: dict[LackReason, SomeZones]
+    predecessor: SomeZones
+    equal_name: bool
+    complete: bool
+
+
+class AbsentImage(TypedDict):
+    """An image that is asked for, or is being published, and is no base image now."""
+
+    state: Literal["unknown", "uploading", "ineligible"]
+    message: str
+
+
+class DistributionReport(TypedDict):
+    """`images` has the newest first; `left_out` counts the older ones beyond the limit.
+
+    By zone, `lacking` counts the images that it lacks, and `owed` those of them that it is configured to hold.
+    """
+
+    images: list[ImageDistribution]
+    absent: list[AbsentImage]
+    left_out: int
+    lacking: dict[str, int]
+    owed: dict[str, int]
+    complete: bool

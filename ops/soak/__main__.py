@@ -32,6 +32,7 @@ from ops.soak.runs import (
     no_quorum,
     offline,
     rejoin,
+    rollout,
     scale,
     streams,
     takeover,
@@ -60,6 +61,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "group-speed": group_speed.run,
     "hostile": hostile.run,
     "zones": many_zones.run,
+    "rollout": rollout.run,
     "offline": offline.run,
     "queue": long_queue.run,
     "streams": streams.run,
@@ -78,7 +80,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
-    "upgrade-zones": 1200.0, "ansible": 5400.0,
+    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0,
 }  # fmt: skip
 
 

@@ -1,7 +1,8 @@
 """A worker with many simulated gateways: `python -m ops.soak.load.uplink_crowd ZONES CONFIG AUTHORITY NUMBER...`.
 
 Each is a gateway's real uplink, with default limits and its own certificate, and asks of the registry what a gateway
-asks. It has no database: it counts the changes that it gets. Requests are {"do": a method of `Crowd`, **arguments}.
+asks. It has no database: it counts the changes that it gets, and prefetches a base image without moving data.
+Requests are {"do": a method of `Crowd`, **arguments}.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import sys
 import time
 import uuid
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count, cycle
 from pathlib import Path
@@ -27,9 +28,10 @@ from ops.soak.images import image
 from raftreg.credentials import certificates
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
+from raftreg.service.public_images import LOCATIONS_MAX, Holdings, is_base_image
 from zonegw.config import gateway as config
 from zonegw.errors import RegistryAway
-from zonegw.records import Handshake, Position, SessionOperation
+from zonegw.records import Handshake, Image, Location, Position, SessionOperation
 from zonegw.sync.revocations import LEADER_EVERY_PERIODS
 from zonegw.sync.uplink import Uplink
 
@@ -53,7 +55,10 @@ class Simulated:
         self._session, self._sequence, self._hash, self._number = str(uuid.uuid4()), 0, wire.CHAIN_START, 0
         self._up, self._writing = asyncio.Event(), asyncio.Lock()
         self._has_feed, self._digest = False, ""
-        self.changes = 0
+        self.changes = self.feed_bytes = 0
+        self._base_image: Image | None = None
+        self._awaits_rollout = False
+        self._published = asyncio.Event()
         self.heard_at = 0.0
         self.lags_s: list[float] = []
         self.degraded: list[list[float]] = []  # from, and until if it has ended
@@ -90,10 +95,35 @@ class Simulated:
     async def _follow(self, start: Position) -> None:
         async for message in self.uplink.changes(start):
             self._has_feed = True
+            if self._awaits_rollout and message["type"] == "change":
+                self._note_rollout(message)
             if message["type"] == "change" and message["kind"] == "image":
                 self.changes += 1
                 if self.changes % _LAG_EVERY == 1:
                     self.lags_s.append(time.time() - message["time"] / 1e6)
+
+    def _note_rollout(self, change: Mapping[str, Any]) -> None:
+        self.feed_bytes += len(wire.pack({name: value for name, value in change.items() if name != "position"}))
+        if "image" in change and is_base_image(change["image"]):
+            self._base_image = change["image"]
+            self._published.set()
+
+    async def prefetch(self, transfer_s: float) -> None:
+        """Wait for a base image in the feed, and send what a gateway sends before and after it fetches that."""
+        self._awaits_rollout = True
+        await self._published.wait()
+        assert self._base_image is not None
+        first, zone = self._base_image, self._settings.zone
+        number = first["number"]
+        assert number is not None
+        holdings: Holdings = {"prefetches": True, "held": [], "lacking": {}, "replaced": []}
+        if zone != first["home_zone"]:
+            await self._again(lambda: self.uplink.report_holdings({**holdings, "lacking": {"fetching": [number]}}))
+            await asyncio.sleep(transfer_s)
+            if len(self._base_image["locations"]) < LOCATIONS_MAX:
+                copy: Location = {**first["locations"][0], "zone": zone, "key": uuid.uuid4().hex}
+                await self._again(lambda: self.uplink.set_prefetched(first["uuid"], copy))
+        await self._again(lambda: self.uplink.report_holdings({**holdings, "held": [number]}))
 
     async def _open(self) -> None:
         await self._up.wait()
@@ -185,6 +215,12 @@ class Crowd:
                 running.create_task(timed(next(self._turn)))
         return {"spans": spans}
 
+    async def expect_rollout(self, transfer_max_s: float) -> dict[str, Any]:
+        """Have each gateway prefetch the next base image. The times of their transfers are spread evenly."""
+        for place, gateway in enumerate(self._gateways):
+            self._tasks.create_task(gateway.prefetch(transfer_max_s * place / len(self._gateways)))
+        return {}
+
     async def check(self, gateways: int) -> dict[str, Any]:
         for _ in range(gateways):
             await next(self._turn).check()
@@ -211,6 +247,7 @@ class Crowd:
                 self._report()
         found = {
             "repeated": sum(one.changes - changes for one in gateways),
+            "feed_bytes": sum(gateway.feed_bytes for gateway in gateways),
             "degraded_s": [until - since for one in gateways for since, until in one.degraded],
             "lags_s": [lag_s for one in gateways for lag_s in one.lags_s],
         }

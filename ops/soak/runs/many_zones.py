@@ -11,7 +11,8 @@ import asyncio
 import statistics
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
 from chaos.cluster.cluster import Cluster
@@ -41,16 +42,23 @@ async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = 
     if sys.platform != "linux":
         outcome.skipped = "the processor time of other processes is read as on Linux"
         return outcome
+    async with simulated(outcome, zones) as steps:
+        await steps.work(rest_s, backups_s)
+        await steps.lose_follower()
+    return outcome
+
+
+@asynccontextmanager
+async def simulated(outcome: Outcome, zones: int) -> AsyncIterator[Steps]:
+    """Three peers, and so many zones that are all online."""
     async with peers.running(gateways={"template": "template"}, gateways_run=False) as cluster:
         cursor = await _register(cluster, zones)
         files = cluster.wiring.gateway_dir("template") / "zonegw.toml", cluster.wiring.registry
         shares = [(*files, *range(place, zones, PROCESSES)) for place in range(min(PROCESSES, zones))]
         async with ready([Worker("ops.soak.load.uplink_crowd", zones, *share) for share in shares]) as crowds:
-            steps = _Steps(outcome, cluster, crowds)
+            steps = Steps(outcome, cluster, crowds)
             await steps.start(cursor)
-            await steps.work(rest_s, backups_s)
-            await steps.lose_follower()
-    return outcome
+            yield steps
 
 
 async def _register(cluster: Cluster, zones: int) -> str:
@@ -61,12 +69,12 @@ async def _register(cluster: Cluster, zones: int) -> str:
         return str((await registry.request("GET", "bootstrap", params={"limit": 1}))["start"])
 
 
-class _Steps:
+class Steps:
     def __init__(self, outcome: Outcome, cluster: Cluster, crowds: Sequence[Worker]) -> None:
-        self._outcome, self._cluster, self._crowds = outcome, cluster, crowds
+        self._outcome, self.cluster, self._crowds = outcome, cluster, crowds
         self._leader, self._idle_cores, self._changes = "", 0.0, 0
 
-    async def _ask(self, do: str, *, each: Sequence[dict[str, Any]] = (), **arguments: Any) -> dict[str, Any]:
+    async def ask(self, do: str, *, each: Sequence[dict[str, Any]] = (), **arguments: Any) -> dict[str, Any]:
         """Return the sums of all workers' answers."""
         request = {"do": do, "limit_s": _STEP_MAX_S + arguments.get("seconds", 0), **arguments}
         own = zip(self._crowds, each or [{}] * len(self._crowds), strict=True)
@@ -81,29 +89,27 @@ class _Steps:
         return used.pop(self._leader), max(used.values())
 
     async def _cores(self, seconds: float) -> tuple[float, float]:
-        meter = Meter(self._cluster)
+        meter = Meter(self.cluster)
         await asyncio.sleep(seconds)
         return self._split(meter.cores())
 
     async def _backups(self, seconds: float) -> list[list[float]]:
         count = len(self._crowds)
         delays = [{"delay_s": place / RATE} for place in range(count)]
-        spans: list[list[float]] = (await self._ask("backups", each=delays, rate=RATE / count, seconds=seconds))[
-            "spans"
-        ]
+        spans: list[list[float]] = (await self.ask("backups", each=delays, rate=RATE / count, seconds=seconds))["spans"]
         self._changes += CHANGES_PER_BACKUP * len(spans)
         return spans
 
     async def _settle(self) -> dict[str, Any]:
-        found = await self._ask("settle", changes=self._changes)
+        found = await self.ask("settle", changes=self._changes)
         self._outcome.require(not found["repeated"], f"{found['repeated']} changes arrived twice")
         return found
 
     async def start(self, cursor: str) -> None:
-        self._leader = await asyncio.to_thread(self._cluster.wait_leader)
+        self._leader = await asyncio.to_thread(self.cluster.wait_leader)
         self._idle_cores, _ = await self._cores(2)
-        meter, began = Meter(self._cluster), time.monotonic()
-        degraded = len((await self._ask("start", cursor=cursor))["degraded_s"])
+        meter, began = Meter(self.cluster), time.monotonic()
+        degraded = len((await self.ask("start", cursor=cursor))["degraded_s"])
         leader_s, follower_s = self._split(meter.seconds())
         self._note(
             start_s=time.monotonic() - began,
@@ -112,12 +118,12 @@ class _Steps:
             start_degraded=degraded,
         )
         self._outcome.within(not degraded, f"{degraded} zones became degraded during the start")
-        self._outcome.figures["start_kept_leader"] = self._leader == await asyncio.to_thread(self._cluster.wait_leader)
+        self._outcome.figures["start_kept_leader"] = self._leader == await asyncio.to_thread(self.cluster.wait_leader)
 
     async def work(self, rest_s: float, backups_s: float) -> None:
         outcome, zones = self._outcome, self._outcome.figures["zones"]
         await asyncio.sleep(rest_s / 4)
-        self._leader = await asyncio.to_thread(self._cluster.wait_leader)
+        self._leader = await asyncio.to_thread(self.cluster.wait_leader)
         resting, follower_resting = await self._cores(rest_s * 3 / 4)
         # Rate and load are those of the steady state: the last backups end beside a leader that has less to do.
         backing_up = asyncio.create_task(self._backups(backups_s * 4 / 3))
@@ -129,8 +135,8 @@ class _Steps:
         took_s = [ended - since for since, ended in spans]
         self._note(backup_median_s=statistics.median(took_s), backup_max_s=max(took_s))
         found = await self._settle()
-        meter = Meter(self._cluster)
-        await self._ask("check", gateways=_CHECKS)
+        meter = Meter(self.cluster)
+        await self.ask("check", gateways=_CHECKS)
         check_s = meter.seconds()[self._leader] / (_CHECKS * len(self._crowds))
         # Backups cost the same with more zones. All else is taken to grow with them, which errs on the high side.
         more = max(0.0, resting - self._idle_cores) * (COMPUTED_ZONES / zones - 1)
@@ -142,14 +148,14 @@ class _Steps:
             computed_zones=COMPUTED_ZONES, computed_leader_cores=leader + more + checks,
             computed_followers_cores_max=2 * follower * COMPUTED_ZONES / zones,
         )  # fmt: skip
-        outcome.within(self._leader == await asyncio.to_thread(self._cluster.wait_leader), "the leader has changed")
+        outcome.within(self._leader == await asyncio.to_thread(self.cluster.wait_leader), "the leader has changed")
         outcome.within(rate >= 0.95 * RATE, f"only {rate:.1f} backups per second were taken")
         outcome.within(leader <= LEADER_CORES_MAX, f"the leader took {leader:.2f} cores, more than {LEADER_CORES_MAX}")
         outcome.within(not found["degraded_s"], f"{len(found['degraded_s'])} zones became degraded")
 
     async def lose_follower(self) -> None:
         began = time.monotonic()
-        await asyncio.to_thread(self._cluster.kill, next(one for one in self._cluster.peers if one != self._leader))
+        await asyncio.to_thread(self.cluster.kill, next(one for one in self.cluster.peers if one != self._leader))
         await self._backups(1)
         degraded_s = (await self._settle())["degraded_s"]
         longest_s = max(degraded_s, default=0)

@@ -51,7 +51,8 @@ class Cluster:
     With `proxied`, every link passes a proxy process that can cut it. All methods block: call them in a thread.
 
     `groups={"fra": 3}` makes that zone three gateways behind a balancer, with `group_rules` in their table [group].
-    After `prepare`, `self.groups` has a `Group` for each such zone. `stores` are the [[stores]] of every gateway.
+    After `prepare`, `self.groups` has a `Group` for each such zone. `stores` are the [[stores]] of every gateway,
+    and `image_settings` are added to its table [images].
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class Cluster:
         groups: Mapping[str, int] | None = None,
         group_rules: Mapping[str, Any] | None = None,
         stores: Sequence[Mapping[str, Any]] = (),
+        image_settings: Mapping[str, Any] | None = None,
     ) -> None:
         self.base = base
         self.wiring = Wiring(
@@ -82,6 +84,7 @@ class Cluster:
             groups or {},
             group_rules or {},
             stores,
+            image_settings or {},
         )
         self.state_file = state_file or base / "cluster.json"
         self.processes: dict[str, Process] = {}

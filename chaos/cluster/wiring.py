@@ -43,6 +43,8 @@ ADMIN = "admin"
 INIT_TIMEOUT_S = 120
 # ops/deploy/haproxy.cfg has lines for so many.
 GROUP_SIZE_MAX = 3
+# What `zonegw init` writes beside addresses and paths. The built-in defaults are those of earlier releases.
+INIT_IMAGE_SETTINGS: Mapping[str, Any] = {"stale_reads": True, "hold_public": True}
 
 
 class WiringError(Exception):
@@ -70,6 +72,7 @@ class Wiring:
     groups: Mapping[str, int] = field(default_factory=dict)
     group_rules: Mapping[str, Any] = field(default_factory=dict)
     stores: Sequence[Mapping[str, Any]] = ()
+    image_settings: Mapping[str, Any] = field(default_factory=dict)
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -256,6 +259,7 @@ class Wiring:
             trusted_proxies=[HOST] if in_group else None,
             group=self._group_table(name) if in_group else None,
         )
+        text = text.replace("[images]\n", f"[images]\n{to_toml(self.image_settings)}")
         text += "".join(f"\n[[stores]]\n{to_toml(store)}" for store in self.stores)
         write_private(path / "zonegw.toml", text)
 

@@ -19,6 +19,7 @@ from chaos.cluster.links import Mode
 from chaos.cluster.ports import HOST
 from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.state_file import ClusterError
+from chaos.cluster.wiring import INIT_IMAGE_SETTINGS
 from ops.cloud import guest, stand_in
 from ops.cloud.cinder import Cinder
 from ops.cloud.identity import Identity, Way
@@ -63,7 +64,14 @@ class Cloud:
         if self.ceph:
             self.ceph.start_manager(stack)
         gateways = {f"{zone}-1": zone for zone in (*sorted(ZONES), *[SPARE] * plan.spare)}
-        self.cluster = Cluster(base, proxied=True, peers=("a",), gateways=gateways, groups={HOME: HOME_GATEWAYS})
+        self.cluster = Cluster(
+            base,
+            proxied=True,
+            peers=("a",),
+            gateways=gateways,
+            groups={HOME: HOME_GATEWAYS},
+            image_settings=INIT_IMAGE_SETTINGS,
+        )
         stack.callback(self.cluster.stop)
         self.cluster.prepare()
         self.neutrons = {zone: Neutron() for zone in ZONES}

@@ -17,7 +17,7 @@ RULE = f"rule set backups --property image_type=backup --from {HOME} --to {OTHER
 
 @contextlib.contextmanager
 def running(base: Path, plan: Plan, say: Callable[[str], None] = print) -> Iterator[Cloud]:
-    """A new cloud in `base` with FLAVOR, the public IMAGE, whose data are in HOME, and RULE."""
+    """A new cloud in `base` with FLAVOR, the public IMAGE, which is uploaded in HOME, and RULE."""
     with contextlib.ExitStack() as stack:
         cloud = Cloud(base, plan, stack)
         cloud.start()

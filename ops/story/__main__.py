@@ -38,6 +38,7 @@ from chaos.cluster.links import LinkError
 from chaos.cluster.processes import ProcessError, until
 from chaos.cluster.readout import registry_images
 from chaos.cluster.state_file import ClusterError, cluster_lock, read_state, show, stop_remaining
+from chaos.cluster.wiring import INIT_IMAGE_SETTINGS
 from chaos.faults.kill import kill_under_load
 from chaos.workloads.backup_job import BackupJob
 from chaos.workloads.images_api import ImagesApi, ImagesApiError
@@ -120,26 +121,29 @@ class Story:
         self.console.print(f"[bold cyan]•[/] {text}", highlight=False)
 
     async def _base_image(self) -> None:
-        self._say(f"[bold]A base image[/] is uploaded in {HOME} with the unmodified glance command.")
+        self._say(f"[bold]A public base image[/] is uploaded in {HOME} with the unmodified glance command.")
         data = random.Random(self.seed).randbytes(BASE_IMAGE_BYTES)
         self._base_file.write_bytes(data)
         sha512 = hashlib.sha512(data).hexdigest()
         create = self.history.invoke("glance", "create", uuid=self.base_uuid, gateway=f"{HOME}-1")
         upload = self.history.invoke("glance", "upload", uuid=self.base_uuid, sha512=sha512, size=len(data))
         names = ["--id", self.base_uuid, "--name", "base", "--disk-format", "raw", "--container-format", "bare"]
-        await self._glance(HOME, "image-create", *names, "--file", str(self._base_file))
+        await self._glance(
+            HOME, "image-create", *names, "--visibility", "public", "--file", str(self._base_file), as_admin=True
+        )
         made = await self.home.document(f"/v2/images/{self.base_uuid}")
         self.history.ok(create, number=made["os_glance_v1_id"])
         self.history.ok(upload)
-        self._say(f"It has the image number [bold]{made['os_glance_v1_id']}[/]. {AWAY} sees it and downloads it.")
-        await self._until(f"{AWAY} to list the base image", self._away_lists_base)
-        await self._glance(AWAY, "image-show", self.base_uuid)
+        self._say(f"It has the image number [bold]{made['os_glance_v1_id']}[/]. No client in {AWAY} uses it yet.")
+
+    async def _away_holds_base(self) -> bool:
+        return AWAY in (await self.away.document(f"/v2/images/{self.base_uuid}"))["stores"].split(",")
+
+    async def _first_use_of_base(self) -> None:
         copy = self.cluster.base / "base.copy"
         await self._glance(AWAY, "image-download", self.base_uuid, "--file", str(copy))
-        self._check(hashlib.sha512(copy.read_bytes()).hexdigest() == sha512, f"{AWAY} downloaded other bytes")
-
-    async def _away_lists_base(self) -> bool:
-        return any(image["id"] == self.base_uuid and image["status"] == "active" for image in await self.away.images())
+        self._check(copy.read_bytes() == self._base_file.read_bytes(), f"{AWAY} downloaded other bytes")
+        self._say(f"[bold green]The base image downloads in {AWAY}[/] at its first use there, during the partition.")
 
     async def _backups(self) -> None:
         self._say(f"[bold]A backup job[/] in {AWAY}: {self.job.count} instance snapshots with data, several at once.")
@@ -176,7 +180,6 @@ class Story:
             return False
 
     async def _gateway_returns(self) -> None:
-        """Before the zone is cut off: each gateway has its own cache, and this one's may have the base image."""
         dead = [peer for peer in self.group.peers if not self.cluster.processes[peer].running]
         await asyncio.to_thread(self.cluster.start_processes, dead)
         await asyncio.to_thread(self.group.wait_whole, STEP_TIMEOUT_S)
@@ -211,6 +214,8 @@ class Story:
 
     async def _zone_is_cut_off(self) -> None:
         """Isolate the zone from two thirds to the end of the job."""
+        await self._until(f"{AWAY} to copy the base image", self._away_holds_base)
+        self._say(f"Meanwhile {AWAY} has copied the base image: a new zone holds all public images.")
         self._say(f"Two thirds: [bold red]all links of {AWAY} are cut[/], to the registry and to {HOME}.")
         await asyncio.to_thread(self.cluster.isolate, AWAY, "reset")
         await self._until(f"{AWAY} to notice", lambda: self._is_state(self.away, "degraded"))
@@ -222,6 +227,7 @@ class Story:
             f"All {self.job.count} backups are made. {AWAY} numbered the last ones from its own block, "
             f"{block.get('first')} to {block.get('last')}."
         )
+        await self._first_use_of_base()
         await self._works_while_cut_off()
 
     async def _works_while_cut_off(self) -> None:
@@ -277,6 +283,7 @@ class Story:
         """Returns the sha512 of each backup, when the registry reports all as replicated."""
         self._say(f"[bold]A week of backups[/] of a server in {HOME}, with one rule:\n  raftreg {RULE}")
         await asyncio.to_thread(self.cluster.raftreg, *RULE.split(), "--config", self.cluster.wiring.registry)
+        sent_before = (await self.away.status())["copied_link_bytes"]
         backups = await week.back_up(self.home, HOME, self.seed)
         async with self.cluster.client(STEP_TIMEOUT_S) as registry:
 
@@ -287,7 +294,7 @@ class Story:
             await self._until(f"the backups to reach {AWAY}", replicated)
         home, numbers = await self.home.status(), self.numbers
         numbers.uploaded_bytes, numbers.stored_bytes = home["dedup_uploaded_bytes"], home["dedup_stored_bytes"]
-        numbers.sent_bytes = (await self.away.status())["copied_link_bytes"]
+        numbers.sent_bytes = (await self.away.status())["copied_link_bytes"] - sent_before
         self._say(
             f"{len(backups)} backups of {decimal(week.DISK_BYTES)} take [bold]{decimal(numbers.stored_bytes)}[/] on "
             f"the disk. {AWAY} has copies of all, for [bold]{decimal(numbers.sent_bytes)}[/] on the link."
@@ -304,13 +311,14 @@ class Story:
 
     # Parts of steps.
 
-    async def _glance(self, zone: str, *arguments: str) -> None:
+    async def _glance(self, zone: str, *arguments: str, as_admin: bool = False) -> None:
         """Run the OpenStack client's glance command against a zone."""
         program = setup.CLIENTS.command("glance")
         if not program.exists():
             raise StoryError(f"There is no {program}. Start the story with `make run`, which installs it.")
         place = self.cluster.zones[zone]
-        options = ["--os-image-api-version", "2", "--os-image-url", place.url, f"--os-auth-token={place.token}"]
+        token = self.cluster.wiring.admin_token(f"{zone}-1") if as_admin else place.token
+        options = ["--os-image-api-version", "2", "--os-image-url", place.url, f"--os-auth-token={token}"]
         done = await asyncio.to_thread(
             subprocess.run,
             [str(program), *options, *arguments],
@@ -401,7 +409,9 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
 
 async def run(base: Path, console: Console, once: bool) -> int:
     """Start the cluster, run the story and print the table. Without `once`, keep the cluster running until Ctrl-C."""
-    cluster = Cluster(base, proxied=True, groups={AWAY: AWAY_GATEWAYS}, stores=week.STORES)
+    cluster = Cluster(
+        base, proxied=True, groups={AWAY: AWAY_GATEWAYS}, stores=week.STORES, image_settings=INIT_IMAGE_SETTINGS
+    )
     began = time.monotonic()
     if task := asyncio.current_task():
         # asyncio handles Ctrl-C. SIGTERM ends the story in the same way.

@@ -8,7 +8,6 @@ import json
 import pytest
 
 from ops.cloud.cloud import HOME, OTHER
-from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, until
 from ops.dev.keystone import USER as ADMIN
 from raftreg.cli.connection import AT_RISK
@@ -33,7 +32,9 @@ def listed(user):
 
 def test_a_guest_comes_back_when_its_zone_burns_between_rotation_and_copy(cloud, alice, abroad):
     cloud.raftreg(f"rule set backups --property image_type=backup --from {HOME} --to {OTHER}")
-    before = alice.boot("web", IMAGE)
+    # The other zone would hold a public image.
+    alice.openstack(f"image create --disk-format qcow2 --file {cloud.base}/guest.qcow2 private")
+    before = alice.boot("web", "private")
     server = alice.server("web")["id"]
     monday = alice.back_up("web", "monday", rotate=1)["id"]
     after = alice.report("web")
@@ -50,7 +51,7 @@ def test_a_guest_comes_back_when_its_zone_burns_between_rotation_and_copy(cloud,
     (line,) = json.loads(cloud.raftreg(f"server list --zone {HOME} --json", AT_RISK))["servers"]
     assert (line["server"], line["state"], line["newest"]["name"]) == (server, "behind", "tuesday")
     assert (line["copy"]["uuid"], line["copy"]["deleted"]) == (monday, True)
-    base = alice.image(IMAGE)["id"]
+    base = alice.image("private")["id"]
 
     cloud.burn(HOME)
 

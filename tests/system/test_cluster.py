@@ -115,6 +115,7 @@ def test_the_story_runs_and_succeeds(story: subprocess.Popen[bytes]) -> None:
     output, _ = story.communicate(timeout=STORY_TIMEOUT_S)
     assert story.returncode == 0, output.decode()
     assert "images acknowledged" in output.decode()
+    assert "The base image downloads in fra at its first use" in output.decode()
     assert "All 7 backups download in fra" in output.decode()
 
 

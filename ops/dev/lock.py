@@ -22,7 +22,7 @@ from chaos.cluster import environment
 from ops.dev import setup
 
 # The locks, named after their dependency groups of pyproject.toml, except for the two of `make test-versions`.
-GROUPS = ("build", "dev", "clients", "contract", "openstack", "glance", "ansible", "lowest", "newest")
+GROUPS = ("build", "dev", "clients", "image-manager", "contract", "openstack", "glance", "ansible", "lowest", "newest")
 MADE_FROM = {"lowest": "versions", "newest": "versions"}
 WITH_RUN_TIME = ("dev", *MADE_FROM)
 OLDEST_PYTHON = "3.11"

@@ -50,7 +50,7 @@ TARGETS = {
     "test-all": Target(
         "ops.dev.test",
         ("--slow-too",),
-        environments=(*WITH_CLIENTS, setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE),
+        environments=(*WITH_CLIENTS, setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.IMAGE_MANAGER),
     ),
     "check": Target("ops.dev.check", many_files=False),
     "sim": Target("chaos.simulation"),

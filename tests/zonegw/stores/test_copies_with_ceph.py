@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.harness.base_images import SIZE, edge_site
 from tests.harness.ceph import entry
 from tests.harness.gateway import running, until
 from tests.zonegw.copies.test_copier import COPY, NOISE, known_to, received
@@ -37,3 +38,21 @@ async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missi
 
         await cost(ams, fra, day(0))
         assert await cost(ams, fra, day(1)) < 0.02 * len(NOISE)
+
+
+@pytest.mark.needs("ceph")
+async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_the_pool(tmp_path, ceph):
+    pool = ceph.new_pool()
+    async with edge_site(tmp_path, store=entry(ceph, pool=pool), limits={"data_pinned_max_bytes": SIZE}) as edge:
+        first, second = [await edge.held(await edge.publish()) for _ in range(2)]
+        await edge.registered(first, "fra")
+        await until(lambda: len(ceph.rbd("ls", pool).split()) == 1, "the first build to leave the pool")
+        await edge.fra.link.disable()
+        await edge.publish()
+        for old in (first, second):
+            await edge.ask("DELETE", old["self"])
+        assert await edge.boot() == second["id"]
+        shown = await edge.ams.clients.get(second["self"], user="nova")
+        for_cinder = await edge.ams.clients.get(f"{second['self']}/locations", user="nova")
+        assert for_cinder[0]["url"] == shown["direct_url"]
+        assert f"/{pool}/{ceph.rbd('ls', pool).strip()}/" in shown["direct_url"]

@@ -92,7 +92,7 @@ def test_base_images(tmp_path: Path) -> None:
         small_cluster(guide)
         guide.sh("echo first >debian-1.raw; echo second >debian-2.raw", on=AMS)
         guide.sh("echo second >debian-2.raw", on=FRA)
-        guide.sh(f"export OS_AUTH_TYPE=admin_token OS_TOKEN=$TOKEN OS_ENDPOINT=http://{AMS}:9292", on=AMS)
+        guide.sh(f"export OS_AUTH_TYPE=admin_token OS_TOKEN=$TOKEN OS_ENDPOINT=http://{AMS}:9292/v2", on=AMS)
         show = 'openstack image show -f value -c id "Debian 12"'
         guide.run("base-images.md", "Publish from one region")
         first = guide.sh(show, on=AMS)

@@ -1,5 +1,6 @@
 """Pins: keeps this gateway's cache in step with the catalogue, and never drops the last bytes of a pinned image."""
 
+import asyncio
 import logging
 from collections.abc import Callable, Collection
 
@@ -18,6 +19,9 @@ from zonegw.stores.disk import File
 
 logger = logging.getLogger(__name__)
 
+# Cached data stay so long beside their new copy: a download that has just begun knows only the cache.
+_OVERLAP_S = 5.0
+
 
 class Pins:
     """A part of `Prefetch`."""
@@ -30,6 +34,7 @@ class Pins:
             db.config.zone,
         )
         self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
+        self._stored_at: dict[str, float] = {}
 
     def is_due(self, image: Image) -> bool:
         """Whether an operator waits for the data, or pinned ones are to be fetched or rescued."""
@@ -77,7 +82,16 @@ class Pins:
         if not isinstance(target, Target) or target.place is Place.CACHE:
             self._cache.unpin(known.uuid)
         elif target.is_store and is_stored:
-            self._cache.forget(known.uuid, [])
+            self._forget_soon(known.uuid)
+
+    def _forget_soon(self, uuid: str) -> None:
+        loop = asyncio.get_running_loop()
+        if uuid not in self._stored_at:
+            self._stored_at[uuid] = loop.time()
+            loop.call_later(_OVERLAP_S + 0.1, self._cache.scan_due.set)
+        elif loop.time() >= self._stored_at[uuid] + _OVERLAP_S:
+            del self._stored_at[uuid]
+            self._cache.forget(uuid, [])
 
     async def rescue(self, copier: Copier, image: Image, *, is_prefetched: bool) -> bool:
         """Make a copy of pinned data whose zone was retired. False: the image has none. Raises GatewayError."""

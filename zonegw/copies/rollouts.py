@@ -83,7 +83,8 @@ class Rollouts:
         self, rollout: Rollout, row: FormerName, image: Image | None, age_s: float, is_awaited: bool | None
     ) -> None:
         is_held = image is not None and self._predecessors.holds(self._store.read(), image)
-        if rollout.has_arrived:
+        is_overtaken = rollout.predecessor is not None and rollout.predecessor[0]["revision"] > row["revision"]
+        if rollout.has_arrived or is_overtaken:
             is_over = "deleted" not in row or age_s > GAP_MAX_S
         elif not is_held:
             is_over = age_s > GAP_MAX_S and not self._prefetch.is_running(row["uuid"])
@@ -98,6 +99,6 @@ class Rollouts:
         with self._store.transaction() as txn:
             (former_names.remove if is_over else former_names.put)(txn, new)
             is_renamed = image is not None and "deleted" not in row and image["name"] != row["name"]
-            if is_over and rollout.holders and is_renamed:
+            if is_over and (rollout.holders or is_overtaken) and is_renamed:
                 former_names.note_superseded(txn, row["uuid"])
             txn.after_commit(self._prefetch.scan)

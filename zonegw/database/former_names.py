@@ -103,17 +103,26 @@ def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone
             for row in rows(txn, before["uuid"]):
                 remove(txn, row)
         elif lost and not (was_superseded or was_provisional):
-            _note(txn, before, *lost)
+            _note(txn, before["uuid"], *lost, _last_revision(txn, before, find, *lost))
     if after is not None and gained and lost != gained:
         txn.delete("meta", key_of(after["uuid"], gained[1]))
         with skipped("an image of the same name"):
             older = (image for image in namesakes(txn, find, *gained) if image["created_at"] < after["created_at"])
             if previous := next(filter(may_stand_in, older), None):
-                _note(txn, previous, *gained)
+                _note(txn, previous["uuid"], *gained, previous["revision"])
 
 
-def _note(txn: Txn, image: Image, owner: str, name: str) -> None:
-    put(txn, FormerName(uuid=image["uuid"], owner=owner, name=name, revision=image["revision"], is_recent=True))
+def _note(txn: Txn, uuid: str, owner: str, name: str, revision: int) -> None:
+    put(txn, FormerName(uuid=uuid, owner=owner, name=name, revision=revision, is_recent=True))
+
+
+def _last_revision(txn: Txn, image: Image, find: Find, owner: str, name: str) -> int:
+    """When the name last meant this image: a newer image may have had it too for some time."""
+    with skipped("an image of the same name"):
+        newer = (other for other in namesakes(txn, find, owner, name) if other["created_at"] > image["created_at"])
+        if any(not other["os_hidden"] for other in newer):
+            return next((row["revision"] for row in rows(txn, image["uuid"]) if row["name"] == name), 0)
+    return image["revision"]
 
 
 def _offered_as(image: Image | None, zone: str | None) -> tuple[str, str] | None:

@@ -151,10 +151,13 @@ class Images:
         return self.readable(who, image)
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """As `find_committed`, but a predecessor is marked as such, and is found after its delete."""
-        has_lost_name = is_uuid(uuid) and former_names.rows(self.store.committed(), uuid.lower())
-        if has_lost_name and (stand_in := self.stand_ins(who).get(uuid.lower())):
-            return stand_in.image
+        """As `find_committed`, but a predecessor is marked as such, and is found after its delete. Services find a
+        deleted one too: they may ask with their own account for the image that a tenant has chosen."""
+        read, wanted = self.store.committed(), uuid.lower()
+        if is_uuid(uuid) and former_names.rows(read, wanted):
+            is_for_service = who.is_service and self.catalogue.shared(read, wanted) is None
+            if stand_in := (self.predecessors.stand_ins() if is_for_service else self.stand_ins(who)).get(wanted):
+                return stand_in.image
         return self.find_committed(who, uuid)
 
     def stand_ins(self, who: Identity) -> dict[str, StandIn]:

@@ -8,7 +8,7 @@ from raftreg.service import public_images
 from tests.harness.base_images import NAME, PINS, SIZE, edge_site
 from tests.harness.gateway import FORMATS, OCTETS, size_of, until
 from tests.harness.recovery_site import FILES
-from tests.zonegw.test_zones_that_end import output, retire
+from tests.zonegw.test_zones_that_end import output, raftreg, retire
 from zonegw.cli import main as zonegw_command
 from zonegw.copies.builds import Build, ranked
 from zonegw.database import usage
@@ -43,6 +43,8 @@ async def test_an_existing_zone_fetches_nothing_and_says_what_it_lacks(tmp_path)
         status = await edge.ams.status()
         assert (status["public_images_lacking"], status["errors"], edge.files(image)) == (1, {}, [])
         assert NAME not in str(status)
+        said = await raftreg(edge.registry.cluster, "image", "distribution", NAME, "--wait", "1m", status=5)
+        assert "ams: images.hold_public is not set" in said
 
 
 async def test_below_level_6_the_images_are_pinned_and_become_copies_without_the_link(tmp_path):

@@ -10,6 +10,7 @@ from tests.harness.gateway import running, until
 from tests.zonegw.copies.test_copier import COPY, NOISE, known_to, received
 from tests.zonegw.copies.test_missing_chunks import DEDUP, cost, day
 from tests.zonegw.imports.test_imports import job_is_over, start
+from zonegw.identity.static_tokens import create_token
 
 
 @pytest.mark.needs("ceph")
@@ -52,7 +53,12 @@ async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_t
         for old in (first, second):
             await edge.ask("DELETE", old["self"])
         assert await edge.boot() == second["id"]
-        shown = await edge.ams.clients.get(second["self"], user="nova")
-        for_cinder = await edge.ams.clients.get(f"{second['self']}/locations", user="nova")
+        await edge.ams.stop()
+        token = create_token(
+            edge.ams.home / "tokens.json", user="cinder", project="service", roles=["admin", "service"]
+        )
+        await edge.ams.start()
+        shown = await edge.ams.clients.get(second["self"], headers={"X-Auth-Token": token})
+        for_cinder = await edge.ams.clients.get(f"{second['self']}/locations", headers={"X-Auth-Token": token})
         assert for_cinder[0]["url"] == shown["direct_url"]
         assert f"/{pool}/{ceph.rbd('ls', pool).strip()}/" in shown["direct_url"]

@@ -138,18 +138,21 @@ def _print(report: DistributionReport) -> None:
 
 def _summary(report: DistributionReport) -> Iterator[str]:
     images = report["images"]
-    yield from (image["message"] for image in report["absent"] if image["state"] == "uploading")
+    uploading = [image["message"] for image in report["absent"] if image["state"] == "uploading"]
+    yield from uploading
     for name in dict.fromkeys(image["name"] for image in images if image["equal_name"]):
         yield f"Several base images are named {name!r}, so a look-up by name fails: rename or hide all but one."
     if superseded := sum(image["complete"] and bool(image["lacking"]) for image in images):
         yield f"Superseded by a newer build, and not needed in every zone: {counted(superseded, 'image')}."
+    if report["unreachable"]["count"]:
+        yield f"Unreachable, and counted as they last reported: {_listed(report['unreachable'])}."
     if report["left_out"]:
         yield (
             f"Not checked: {counted(report['left_out'], 'base image')} beyond the newest {IMAGES_MAX:,}. Hide old "
             "builds, or name images or zones."
         )
     if images:
-        complete, total = sum(image["complete"] for image in images), len(images) + report["left_out"]
+        complete, total = sum(image["complete"] for image in images), len(images) + len(uploading) + report["left_out"]
         yield f"Complete: {complete:,} of {counted(total, 'base image')}."
     elif not report["absent"]:
         yield "There are no base images: none is public, active and not hidden."

@@ -11,11 +11,12 @@ changefeed, and the other half of the 128 stays for `copy-image` and replication
 IMAGES_MAX = 2000
 """Of the base images, a zone reports this many: those that were created last."""
 
-Why = Literal["fetching", "unreachable", "failed", "no_space", "too_large", "not_configured", "superseded"]
+Why = Literal["fetching", "unreachable", "failed", "lost", "no_space", "too_large", "not_configured", "superseded"]
 WHY: Mapping[Why, str] = {
     "fetching": "it is being fetched",
     "unreachable": "no zone with its data can be reached",
     "failed": "fetching it has failed, and is retried",
+    "lost": "its data are lost; seed a zone with `zonegw cache pin --file`, or publish a new build",
     "no_space": "there is no free space for it",
     "too_large": "it is larger than cache.prefetch.max_image_bytes",
     "not_configured": "images.hold_public is not set",

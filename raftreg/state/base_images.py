@@ -150,7 +150,8 @@ def _absent(term: str, image: Image | None) -> AbsentImage:
     if image["visibility"] != "public" or image["os_hidden"]:
         flaw = f"is {'hidden' if image['os_hidden'] else image['visibility']}; zones hold public, visible images"
     elif image["status"] in _BEFORE_DATA:
-        return {"state": "uploading", "message": f"{subject} is {image['status']}: it has no data yet"}
+        message = f"{subject} is {image['status']}: it has no data yet; delete it if its upload has failed"
+        return {"state": "uploading", "message": message}
     elif image["status"] != "active":
         flaw = f"is {image['status']}"
     elif "without_data" in image:

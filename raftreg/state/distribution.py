@@ -17,7 +17,7 @@ REASONS: Mapping[LackReason, str] = dict((
     ("zone_unreachable", "the zone is unreachable"),
     ("not_reported", "the zone has not reported on it yet, or runs an older release"),
 ))  # fmt: skip
-LASTING: tuple[LackReason, ...] = ("not_configured", "too_large", "superseded")
+LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded")
 """Waiting doesn't end these."""
 NAMES_SHOWN = 5
 NAMES_MAX = 1_000_000
@@ -83,6 +83,7 @@ class _Tally:
         self._selection, self._names_max = selection, min(names, NAMES_MAX // max(1, len(selection.images)))
         self._lacking: dict[str, int] = {}
         self._owed: dict[str, int] = {}
+        self._unreachable = _no_zones()
         self._images: dict[int, ImageDistribution] = {
             number: {
                 "uuid": image.uuid, "name": image.name, "zones": 0, "held": _no_zones(), "lacking": {},
@@ -94,6 +95,8 @@ class _Tally:
     def add(self, zone: Zone, row: holdings.Row | None, epoch: int) -> None:
         name, replaced = zone["zone"], set(row["replaced"] if row and row["epoch"] == epoch else ())
         faults = []
+        if not zone["live"]:
+            self._count(self._unreachable, name)
         for number, reason in judge(zone, row, epoch, self._selection.images.values()):
             image = self._images[number]
             image["zones"] += 1
@@ -119,6 +122,7 @@ class _Tally:
             image["complete"] &= image["zones"] > 0
         return {
             "images": images, "absent": absent, "left_out": left_out, "lacking": self._lacking, "owed": self._owed,
+            "unreachable": self._unreachable,
             "complete": not absent and not left_out and all(image["complete"] for image in images),
         }  # fmt: skip
 

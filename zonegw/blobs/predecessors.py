@@ -101,13 +101,15 @@ class Predecessors:
         is_usable = image and image["owner"] == row["owner"] and listing.is_listed(image, zone)
         return image if image and is_usable and former_names.may_stand_in(image) else None
 
-    def image_deleted(self, txn: Txn, image: Image) -> None:
+    def image_deleted(self, txn: Txn, image: Image, *, by_other_zone: bool = False) -> None:
         """Retain the data if a successor has yet to arrive. Some tools delete a build before they create the next."""
         for row in former_names.rows(txn, image["uuid"]) if image["visibility"] in former_names.OPEN else ():
             if holders := self._holders(txn, row):
                 is_needed = self.is_expected(holders[0]) and not self.holds(txn, holders[0])
+            elif holds_public(self._config, txn):
+                is_needed = by_other_zone or image["home_zone"] != self._own.zone or "deleted" in row
             else:
-                is_needed = holds_public(self._config, txn) and image["home_zone"] != self._own.zone
+                is_needed = self.prefetches(txn) and self._is_swap(txn, row)
             if is_needed and former_names.may_stand_in(image) and self.holds(txn, image):
                 former_names.put(txn, row | {"deleted": image})
             else:

@@ -61,8 +61,8 @@ def _seed(arguments: argparse.Namespace) -> int:
         raise RuntimeError(document["error"])
     outcome = (
         "it has a copy in this zone already"
-        if document["state"] == "stored"
-        else "the file matches its hash, and this zone holds it now"
+        if not document["taken"]
+        else "the file matches its hash, and is pinned in this zone"
     )
     return show(arguments, document, f"image {document['image']}: {outcome}")
 

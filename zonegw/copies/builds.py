@@ -13,7 +13,7 @@ from zonegw.database import listing
 from zonegw.records import Image
 
 # As in "Debian 12 (20260101)" or "debian-12-2026-01-01".
-_DATE = re.compile(r"[ _-]?(\([0-9][0-9._-]*\)|20[0-9]{2}-?[01][0-9]-?[0-3][0-9][0-9._-]*)\Z")
+_DATE = re.compile(r"[ _-]?\(?20[0-9]{2}-?[01][0-9]-?[0-3][0-9][0-9._-]*\)?\Z")
 
 
 class Place(Enum):

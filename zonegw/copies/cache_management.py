@@ -1,29 +1,18 @@
 """What operators and administrators do with the cache of other zones' image data."""
 
-from collections.abc import AsyncIterator
-from contextlib import suppress
-
-import msgspec
-
-from zonegw.blobs.cache.cached_images import OPERATOR, POLICY, CachedImage, CachedImages
+from zonegw.blobs.cache.cached_images import CachedImage, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
-from zonegw.blobs.hashes import sha512_of
-from zonegw.blobs.remote.expected import WrongData, expected_of
-from zonegw.blobs.steps import Ask
-from zonegw.copies.prefetch import Prefetch, Seeded
+from zonegw.copies.prefetch import Prefetch
 from zonegw.database import prefetched
-from zonegw.errors import BadRequest, Conflict, GatewayError, NotFound
+from zonegw.errors import Conflict, NotFound
 from zonegw.images.images import Images
 from zonegw.records import Image
-
-_EXACT = "nothing was kept. Use the file that `openstack image save` writes: an import may have converted the image"
 
 
 class CacheManagement:
     """Use cases. Images are named by UUID."""
 
-    def __init__(self, images: Images, cache: DataCache, cached: CachedImages, prefetch: Prefetch, ask: Ask) -> None:
-        self._ask = ask
+    def __init__(self, images: Images, cache: DataCache, cached: CachedImages, prefetch: Prefetch) -> None:
         self._images = images
         self._cache = cache
         self._cached = cached
@@ -48,36 +37,6 @@ class CacheManagement:
         image, size = self.remote(uuid)
         if not (self._cache.has(image["locations"]) or prefetched.in_zone(image, self._images.zone)):
             self._prefetch.want(uuid, size)
-
-    async def seed(self, uuid: str, size: int | None, body: AsyncIterator[bytes]) -> bool:
-        """Pin the image with the data of a file. Prefetch moves them into a store if it wants them there. False: a
-        store has them already. Raises NotFound, Conflict, BadRequest for other data, and StorageFull."""
-        images = self._images
-        image = images.catalogue.get(images.store.read(), uuid)
-        if image is None:
-            raise NotFound(f"no image has the UUID {uuid} in this zone: publish it first, and wait until it is listed")
-        if any((at["zone"], at["status"]) == (images.zone, "active") for at in image["locations"]):
-            return False
-        expected = expected_of(uuid, image["locations"], image["size"])
-        expected = msgspec.structs.replace(expected, sha512=sha512_of(image), md5=expected.md5 or image["checksum"])
-        if not (expected.sha512 or expected.md5):
-            raise Conflict(f"image {uuid} has no hash yet, so a file can't be verified")
-        if size not in (None, expected.size):
-            raise BadRequest(f"the file has {size} bytes, but image {uuid} has {expected.size}; {_EXACT}")
-        is_new = not self._cached.is_pinned(uuid)
-        if is_new:
-            self._cache.pin(uuid, expected.size, POLICY if self._prefetch.keeps(image) else OPERATOR)
-        try:
-            await self._cache.take(expected, body)
-        except BaseException as error:
-            if is_new:
-                self._cache.unpin(uuid)
-            if isinstance(error, WrongData):
-                raise BadRequest(f"the file doesn't match the hash of image {uuid}; {_EXACT}") from None
-            raise
-        with suppress(GatewayError):
-            await self._ask(Seeded(uuid))
-        return True
 
     def queued(self) -> list[str]:
         """Images whose data are still to be fetched, or are being fetched."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
+from raftreg.service import public_images
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.chunks import Entry
@@ -25,7 +26,8 @@ from zonegw.blobs.remote.journal import Journals
 from zonegw.blobs.remote.link import Link
 from zonegw.blobs.remote.pull import Pull
 from zonegw.blobs.steps import Result, Step
-from zonegw.copies.steps import BeginCopy, FinishCopy, check_copy, has_copy, in_store
+from zonegw.copies.steps import BeginCopy, FinishCopy, MakePermanent, check_copy, has_copy, in_store
+from zonegw.database import level
 from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.images.images import Images, Request
@@ -114,7 +116,7 @@ class Copier:
         """
         copying, name, image = self._copying, self._own.chosen(store).name, self._image(uuid)
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
-            return
+            return await self._make_permanent(uuid, name, request)
         for lost in self._reader.in_this_zone(image) if request is None else ():
             # Nothing is fetched for a disk that is not mounted, nor when it is back.
             if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
@@ -131,6 +133,15 @@ class Copier:
         if copy.task.cancelled():
             raise Unavailable("the gateway is stopping" if copying.is_stopping else "the copy was interrupted")
         copy.task.result()
+        return await self._make_permanent(uuid, name, request)
+
+    async def _make_permanent(self, uuid: str, store: str, request: Request | None) -> None:
+        """Not for Nova's request on behalf of another project, which would cost the owner's quota."""
+        if request is not None:
+            image = self._image(uuid)
+            is_prefetched = any("prefetched" in at for at in in_store(image, self._own.zone, store))
+            if is_prefetched and (request.who.is_admin or request.who.project == image["owner"]):
+                await self._ingest.ask(MakePermanent(uuid, request))
 
     async def interrupt(self, uuid: str) -> bool:
         """End the copies of the image for which no client waits; returns whether there were any."""
@@ -140,11 +151,13 @@ class Copier:
             await self._ingest.renew()
         return bool(tasks)
 
-    async def keep(self, image: Image, body: AsyncGenerator[bytes], *, is_prefetched: bool) -> None:
+    async def keep(self, image: Image, body: AsyncIterator[bytes]) -> None:
         """Make a copy in the default store of data that no location has. Raises GatewayError."""
-        async with aclosing(body), self._ingest.arrival() as arrival:
+        is_prefetched = level.in_force(self._images.store.committed()) >= public_images.LEVEL
+        async with self._ingest.arrival() as arrival:
             await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], self._own.default, is_prefetched))
             placed = await arrival.write(body, f"project {image['owner']}", image["size"])
+            check_copy(image, placed)
             await arrival.finish(FinishCopy(arrival.ticket, image["uuid"], placed, None, None))
 
     def _start(self, copy: _Copy) -> _Copy:

@@ -32,7 +32,7 @@ class DataLifecycle:
         self._unseen, self._unregistered, self._own = blobs.unseen, blobs.ledger.unregistered, blobs.own_stores
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs, uplink)
-        self._cached = blobs.machine.cached
+        self._cached, self._predecessors = blobs.machine.cached, blobs.predecessors
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
         self._on_replicated: list[Callable[[Image], None]] = []
 
@@ -78,7 +78,10 @@ class DataLifecycle:
 
     def write_refused(self, txn: Txn, locations: list[Location]) -> None:
         """The registry refused to add these new locations to an image, and the write is not kept."""
-        self._garbage.discard(txn, locations)
+        for at in locations:
+            own = prefetched.location(txn, owners.owner(txn, at["key"]) or "") if is_valid(at["key"]) else None
+            if own is None or own["key"] != at["key"]:  # else it was to become permanent, and stays as it is
+                self._garbage.discard(txn, [at])
 
     def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
         """The registry lacks the image of a copy that this gateway has made. Returns whether the ledger accounts for
@@ -112,6 +115,7 @@ class DataLifecycle:
         `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
         known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
         self._ask_about(txn, image)
+        self._predecessors.image_deleted(txn, image, by_other_zone=by.get("zone") not in (None, self._zone))
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)

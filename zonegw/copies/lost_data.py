@@ -318,9 +318,9 @@ class LostData:
     async def _tell(self, copies: list[Copy], status: Literal["active", "pending"]) -> bool:
         """Set the status of locations in the registry. False: it refused some, or can't answer now, so the next check
         must come soon."""
-        if not self._images.is_connected:
-            return not copies
-        is_told = True
+        is_told = self._images.is_connected or all("prefetched" in at for _, at in copies)
+        if not is_told:
+            copies = [copy for copy in copies if "prefetched" in copy[1]]
         for start in range(0, len(copies), self._limits.park_batch_max):
             part = copies[start : start + self._limits.park_batch_max]
             setting = (self._images.store.writer(self._set, *copy, status) for copy in part)
@@ -338,7 +338,8 @@ class LostData:
         request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=self._limits.registry_wait_max_s)
         with images.store.transaction() as txn:
             image = images.find(txn, request.who, uuid)
-            images.check_changeable(txn, image)  # the policy is for clients
+            if "prefetched" not in location:
+                images.check_changeable(txn, image)  # the policy is for clients
             now = next((at for at in image["locations"] if at["key"] == location["key"]), None)
             if now is None or now["status"] == status:
                 return

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from contextlib import aclosing
 
 from raftreg.service.public_images import Why
 from zonegw.blobs.cache.cached_images import POLICY, CachedImage
@@ -34,7 +35,7 @@ class Pins:
             db.config.zone,
         )
         self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
-        self._stored_at: dict[str, float] = {}
+        self._stored_at: dict[str, float | None] = {}
 
     def is_due(self, image: Image) -> bool:
         """Whether an operator waits for the data, or pinned ones are to be fetched or rescued."""
@@ -52,6 +53,7 @@ class Pins:
         """Drop the data of deleted images, and the policy's pins that it no longer wants. Returns the images that are
         due. An image that is only missing may return with a resync."""
         due = []
+        self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
         for known in self._cached.all():
             with skipped(f"cached image {known.uuid}"):
                 read, uuid = self._store.read(), known.uuid
@@ -77,29 +79,33 @@ class Pins:
                 self._cache.rename(known.key, keys[0])
             else:
                 return  # for `rescue`
-        if known.pinned != POLICY:
-            return
-        if not isinstance(target, Target) or target.place is Place.CACHE:
+        if isinstance(target, Target) and target.is_store:
+            self._hand_over(known, is_stored=is_stored)
+        elif known.pinned == POLICY and not (isinstance(target, Target) and target.place is Place.PIN):
             self._cache.unpin(known.uuid)
-        elif target.is_store and is_stored:
-            self._forget_soon(known.uuid)
 
-    def _forget_soon(self, uuid: str) -> None:
-        loop = asyncio.get_running_loop()
-        if uuid not in self._stored_at:
+    def _hand_over(self, known: CachedImage, *, is_stored: bool) -> None:
+        """Drop pinned data soon after they have become a copy. Data that came after the copy may be its repair."""
+        loop, uuid = asyncio.get_running_loop(), known.uuid
+        if known.pinned and not is_stored:
+            self._stored_at[uuid] = None
+        elif (stored_at := self._stored_at.get(uuid)) is not None and loop.time() >= stored_at + _OVERLAP_S:
+            del self._stored_at[uuid]
+            self._cache.evict(known.key or "")
+            if known.pinned == POLICY:
+                self._cache.forget(uuid, [])
+        elif stored_at is None and is_stored and (uuid in self._stored_at or known.pinned == POLICY):
             self._stored_at[uuid] = loop.time()
             loop.call_later(_OVERLAP_S + 0.1, self._cache.scan_due.set)
-        elif loop.time() >= self._stored_at[uuid] + _OVERLAP_S:
-            del self._stored_at[uuid]
-            self._cache.forget(uuid, [])
 
-    async def rescue(self, copier: Copier, image: Image, *, is_prefetched: bool) -> bool:
+    async def rescue(self, copier: Copier, image: Image) -> bool:
         """Make a copy of pinned data whose zone was retired. False: the image has none. Raises GatewayError."""
         known = self._cached.get(image["uuid"])
         if not (known and known.key and self._is_orphaned(known) and (path := self._cache.path(known.key))):
             return False
         body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
-        await copier.keep(image, body, is_prefetched=is_prefetched)
+        async with aclosing(body):
+            await copier.keep(image, body)
         logger.warning("image %s had no copy left: its pinned data are a copy in this zone now", image["uuid"])
         return True
 

@@ -93,7 +93,7 @@ class Prefetch:
         if build.lack is None:
             return None
         attempt = self._attempts.get(build.uuid)
-        why, error = (attempt.why, attempt.error) if attempt else (build.lack, "")
+        why, error = (attempt.why, attempt.error) if attempt and build.lack != "lost" else (build.lack, "")
         return ("superseded", "") if build.is_superseded else (why, error)
 
     # What to fetch.
@@ -150,11 +150,6 @@ class Prefetch:
     def target(self, image: Image) -> Target | Why:
         holds = holds_public(self._config, self._store.committed())
         return builds.target_of(image, self._config, holds_public=holds, level=self._level_now())
-
-    def keeps(self, image: Image) -> bool:
-        """Whether the settings keep the image's data in this zone."""
-        target = self.target(image)
-        return isinstance(target, Target) and target.place is not Place.CACHE and not image["os_hidden"]
 
     def _due_target(self, image: Image) -> Target | None:
         """The image's target, if this gateway has yet to bring the data there."""
@@ -257,10 +252,11 @@ class Prefetch:
         is_due = self._due_target(image) is not None
         lack: Why | None = None
         if not self._predecessors.holds(read, image):
-            is_lost = not image["locations"] or any(at["zone"] == self._zone for at in image["locations"])
+            is_lost = not any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"])
+            needs_repair = any(at["zone"] == self._zone for at in image["locations"])
             is_coming = is_due or self._zone in replicas.of(image)
             unwanted = "no_space" if isinstance(target, Target) else target  # evicted
-            lack = "failed" if is_lost else "fetching" if is_coming else unwanted
+            lack = "lost" if is_lost else "failed" if needs_repair else "fetching" if is_coming else unwanted
         is_superseded = image["os_hidden"] or image["status"] != "active" or former_names.is_superseded(read, uuid)
         return Build(
             uuid, image["number"], image["owner"], image["name"] or "", builds.kind_of(image), image["size"] or 0,
@@ -312,7 +308,7 @@ class Prefetch:
             return None
         if size is None:
             raise Conflict("the registry has no size for it")
-        if await self._pins.rescue(copier, image, is_prefetched=self._level_now() >= public_images.LEVEL):
+        if await self._pins.rescue(copier, image):
             return None
         if target and target.place is Place.PREFETCHED_COPY:
             if self._is_superseded(uuid) and prefetched.get(self._store.read(), uuid):

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from raftreg.service import public_images
 from zonegw.blobs import retention
 from zonegw.blobs.cache.cached_images import OPERATOR
-from zonegw.blobs.ledger import prefetched_copies, trash, unregistered
+from zonegw.blobs.ledger import arrivals, prefetched_copies, trash, unregistered
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.blobs.subsystem import Blobs
@@ -62,7 +62,6 @@ class SpareCopies:
         # By UUID, the store and size of running copies, and what the registry was sent last.
         self._coming: dict[str, tuple[str, int, Copier]] = {}
         self._sent: dict[str, object] = {}
-        self._paused_until = 0.0
         # The last write for which space was freed, and when.
         self._giving_way, self._served = asyncio.Lock(), ("", -_FREEING_S)
         self._own.on_lack(self._ask_for_space)
@@ -90,8 +89,11 @@ class SpareCopies:
     async def space_for(self, image: Image, store: str | None, replaced: int, copier: Copier) -> AsyncIterator[None]:
         """Reserve space for a copy, after which a predecessor gives up `replaced` bytes. Raises StorageFull."""
         uuid, size, name = image["uuid"], image["size"] or 0, self._own.chosen(store).name
-        if time.monotonic() < self._paused_until:
-            raise StorageFull(f"uploads have needed the space in store {name}")
+        has_files, (key, freed_at) = isinstance(self._own.get(name), FilesystemStore), self._served
+        # A store without files has refused that upload, and its client may try again.
+        may_return = not has_files and time.monotonic() < freed_at + self._limits.prefetch_scan_s
+        if self._giving_way.locked() or (key and (may_return or arrivals.of_object(self._store.read(), key))):
+            raise StorageFull(f"an upload needs the space in store {name}")
         self._coming[uuid] = name, size, copier
         try:
             lack = self._excess(name, replaced)
@@ -100,7 +102,6 @@ class SpareCopies:
             else:
                 is_admitted = lack <= 0 or await self._release(self._copies(self._superseded, [name]), lack)
             if not is_admitted:
-                has_files = isinstance(self._own.get(name), FilesystemStore)
                 bound = "half of the available space" if has_files else "limits.data_pinned_max_bytes"
                 raise StorageFull(f"public images would take more than {bound} in store {name}")
             yield
@@ -132,7 +133,7 @@ class SpareCopies:
         return {GiveWay: self._give_way}
 
     async def _give_way(self, step: GiveWay) -> bool:
-        if self._ledger.arrivals.is_prefetching(self._store.read(), step.key):
+        if (arrival := arrivals.of_object(self._store.read(), step.key)) and arrival.get("is_prefetched"):
             return False
         async with self._giving_way:  # each gateway of a group that gets a copy of the upload asks
             if self._served[0] != step.key or time.monotonic() > self._served[1] + _FREEING_S:
@@ -147,20 +148,17 @@ class SpareCopies:
         copies = sorted(self._copies(stores=step.stores), key=lambda copy: places.get(copy.image["uuid"], -1))
         if step.size > sum(copy.stored_bytes for copy in copies) + sum(size for _, size, _ in coming.values()):
             return False
-        self._paused_until = time.monotonic() + self._limits.prefetch_scan_s
         stopped = [await copier.interrupt(uuid) for uuid, (_, _, copier) in coming.items()]
         return any(stopped) or await self._release(copies, step.size, for_upload=True)
 
     async def _release(self, copies: list[_Copy], size: int, *, for_upload: bool = False, partly: bool = False) -> bool:
         """Remove the first copies that free `size` bytes; none if all would not be enough, unless `partly`.
 
-        A zone with a permanent copy must answer, or these could be the last bytes. Only an upload during a partition
-        takes the catalogue's word for it.
+        A zone with a permanent copy must answer, or these could be the last bytes.
         """
         zones = sorted({zone for copy in copies for zone in self._originals(copy.image)})
-        if self._link.up or not for_upload:
-            answers = await asyncio.gather(*map(self._reaches, zones))
-            zones = [zone for zone, answer in zip(zones, answers, strict=True) if answer]
+        answers = await asyncio.gather(*map(self._reaches, zones))
+        zones = [zone for zone, answer in zip(zones, answers, strict=True) if answer]
         chosen = []
         for copy in self._copies(copy.image["uuid"] for copy in copies):
             is_spare = not self._originals(copy.image).isdisjoint(zones)
@@ -186,7 +184,7 @@ class SpareCopies:
     def _originals(self, image: Image) -> set[str]:
         """The zones whose permanent copies make this zone's prefetched one dispensable."""
         zone, cached = self._own.zone, self._blobs.machine.cached.get(image["uuid"])
-        if cached is not None and cached.pinned == OPERATOR:
+        if (cached and cached.pinned == OPERATOR) or self._catalogue.has_pending(self._store.read(), image["uuid"]):
             return set()
         if zone in (image["home_zone"], *replicas.of(image)) or unregistered.row_of(self._store.read(), image["uuid"]):
             return set()

@@ -1,6 +1,6 @@
 """The leader's part of a copy into a store of this zone: it admits one at a time, and adds its location."""
 
-from typing import ClassVar
+from typing import ClassVar, cast
 
 import msgspec
 
@@ -10,6 +10,7 @@ from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.database import prefetched
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, CopyNotNeeded
 from zonegw.images.images import Changes, Images, Request
@@ -55,6 +56,15 @@ class FinishCopy(Step[None]):
     link_bytes: int | None
 
 
+class MakePermanent(Step[None]):
+    """A client has asked for a copy that this zone has prefetched. It counts for the quota from now on."""
+
+    changes_image: ClassVar[bool] = True
+
+    uuid: str
+    request: Request
+
+
 def in_store(image: Image, zone: str, store: str) -> list[Location]:
     return [at for at in image["locations"] if (at["zone"], at["store"]) == (zone, store)]
 
@@ -72,13 +82,25 @@ def check_copy(image: Image, placed: StoredLocation) -> None:
 
 
 class CopySteps:
-    """Takes the two steps."""
+    """Takes these steps."""
 
     def __init__(self, images: Images, arrivals: Arrivals) -> None:
         self._images, self._store, self._arrivals = images, images.store, arrivals
 
     def handlers(self) -> Handlers:
-        return {BeginCopy: self._begin, FinishCopy: self._finish}
+        return {BeginCopy: self._begin, FinishCopy: self._finish, MakePermanent: self._make_permanent}
+
+    async def _make_permanent(self, step: MakePermanent) -> None:
+        images = self._images
+        with self._store.transaction() as txn:
+            image = images.find(txn, _GATEWAY.who, step.uuid)
+            if (own := prefetched.in_zone(image, images.zone)) is None:
+                return
+            images.check_changeable(txn, image)
+            images.quotas.check_size(txn, image["owner"], own["size"] or 0)
+            at = cast("Location", {name: value for name, value in own.items() if name != "prefetched"})
+            position = images.append_update(txn, step.request, image, Changes(), add_locations=[at], conditional=False)
+        await images.settle(image, position)
 
     def _lacking(self, txn: Txn, uuid: str, store: str, is_prefetched: bool) -> Image:
         """The image, if it can get a copy in this store now."""

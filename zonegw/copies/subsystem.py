@@ -16,6 +16,7 @@ from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
 from zonegw.copies.remote_uploads import RemoteUploads
 from zonegw.copies.rollouts import Rollouts
+from zonegw.copies.seeding import Seeding
 from zonegw.copies.spot_checks import SpotChecks
 from zonegw.copies.steps import CopySteps, totals
 from zonegw.database.subsystem import Database
@@ -50,9 +51,8 @@ class Copies(Subsystem):
         self.findings = Findings(db, sync.uplink)
         lifecycle.on_replicated(self.spot_checks.note)
         lifecycle.on_replicated(owners.note)
-        self.cache_management = CacheManagement(
-            images, blobs.cache, blobs.machine.cached, self.prefetch, blobs.ingest.ask
-        )
+        self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)
+        self.seeding = Seeding(blobs, self.copier)
         self.rollouts = Rollouts(db, blobs, self.prefetch, sync.uplink)
         self.held = HeldImages(db, self.prefetch, blobs.predecessors, sync.uplink)
         blobs.steps.add(

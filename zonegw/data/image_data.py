@@ -21,6 +21,7 @@ from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
 from zonegw.database import prefetched, replicas
+from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -149,11 +150,18 @@ class ImageData:
         """Remove the image's data from one of its stores. They are deleted after the registry has removed the location.
         Raises Forbidden for the last copy, and for one that a rule protects, unless this zone's operator asks."""
         images, store = self._images, self._stores.without_alias(store)
-        image = images.writable(images.store.read(), request.who, uuid, "delete_image_location")
+
+        def writable(txn: Txn) -> Image:
+            found = images.find(txn, request.who, uuid)
+            if by_operator and all("prefetched" in at for at in found["locations"] if store_name(at) == store):
+                return found  # also during a partition
+            return images.writable(txn, request.who, uuid, "delete_image_location")
+
+        image = writable(images.store.read())
         others = [location for location in self._reader.in_this_zone(image) if store_name(location) != store]
         lost = [location["key"] for location in others if not await self._is_here(location)]
         with images.store.transaction() as txn:
-            image = images.writable(txn, request.who, uuid, "delete_image_location")
+            image = writable(txn)
             removed = [location["key"] for location in image["locations"] if store_name(location) == store]
             if not removed:
                 raise NotFound(f"Image {uuid} has no data in store {store!r:.80}")
@@ -168,7 +176,8 @@ class ImageData:
                 raise Forbidden(f"Store {store} holds the only copy of image {uuid}: delete the image instead")
             if not any(prefetched.is_permanent(image, location) for location in others):
                 raise Forbidden(
-                    f"Store {store} must keep image {uuid}: its other copies are prefetched, and may be removed"
+                    f"Store {store} holds the only permanent copy of image {uuid}: first make a prefetched one "
+                    "permanent, with copy-image in its zone"
                 )
             position = images.append_update(txn, request, image, Changes(), remove_locations=removed, conditional=False)
         await images.settle(image, position, request)

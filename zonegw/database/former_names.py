@@ -108,8 +108,9 @@ def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone
         txn.delete("meta", key_of(after["uuid"], gained[1]))
         with skipped("an image of the same name"):
             older = (image for image in namesakes(txn, find, *gained) if image["created_at"] < after["created_at"])
-            if previous := next(filter(may_stand_in, older), None):
-                _note(txn, previous["uuid"], *gained, previous["revision"])
+            previous = next(filter(may_stand_in, older), None)
+            if previous and not (previous["os_hidden"] and txn.get("meta", key_of(previous["uuid"], gained[1]))):
+                _note(txn, previous["uuid"], *gained, 0 if previous["os_hidden"] else previous["revision"])
 
 
 def _note(txn: Txn, uuid: str, owner: str, name: str, revision: int) -> None:

@@ -106,9 +106,7 @@ class Listeners:
             QueueHandlers(store, db.queue, db.ids, sync.retries), _glance_handlers(role),
             SalvageHandlers(store, db.catalogue, db.queue, blobs.own_stores, self._config.limits),
             ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
-            CacheHandlers(
-                role.images, blobs.cache, blobs.machine.cached, role.copies.cache_management, role.copies.held
-            ),
+            CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies),
             DataHandlers(role.images, blobs, role.data, role.uplink),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]

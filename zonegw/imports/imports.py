@@ -19,6 +19,7 @@ from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames, store_name
+from zonegw.database import prefetched
 from zonegw.database.quarantine import skipped
 from zonegw.errors import (
     BadRequest,
@@ -181,6 +182,9 @@ class Imports:
             raise Conflict(error.message) from None  # Nova takes 400 for "another node has begun the copy"
         targets = sorted(set(names or [self._stores.default]), key=lambda name: (not self._stores.is_own(name), name))
         there = {store_name(location) for location in image["locations"]}
+        own = prefetched.in_zone(image, self._images.zone)
+        if own and targets == [store_name(own)] and not wanted.all_stores:  # it becomes permanent
+            there.remove(targets[0])
         if not wanted.all_stores and (doubled := there.intersection(targets)):
             raise BadRequest(f"Image is already present at store '{min(doubled)}'")
         return [name for name in targets if name not in there]

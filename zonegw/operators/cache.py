@@ -7,8 +7,7 @@ from aiohttp import web
 
 from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
-from zonegw.copies.cache_management import CacheManagement
-from zonegw.copies.holdings import HeldImages
+from zonegw.copies.subsystem import Copies
 from zonegw.database import prefetched
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
@@ -18,14 +17,11 @@ from zonegw.operators.app import json_response
 class CacheHandlers:
     """Handlers of /cache."""
 
-    def __init__(
-        self, images: Images, cache: DataCache, cached: CachedImages, management: CacheManagement, held: HeldImages
-    ) -> None:
-        self._held = held
+    def __init__(self, images: Images, cache: DataCache, cached: CachedImages, copies: Copies) -> None:
         self._images = images
         self._cache = cache
         self._cached = cached
-        self._management = management
+        self._management, self._seeding, self._held = copies.cache_management, copies.seeding, copies.held
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -76,13 +72,13 @@ class CacheHandlers:
         """Pin the image with the data in the body, whose `size` may be in the query."""
         uuid, size = self._uuid(request), request.query.get("size", "")
         try:
-            is_taken = await self._management.seed(
+            is_taken = await self._seeding.seed(
                 uuid, int(size) if size.isdecimal() else None, request.content.iter_any()
             )
         except OSError as error:
             raise BadRequest(f"nothing was kept of the file: {error}") from None
         await self._cached.durable()
-        return json_response(self._row(uuid, None) | {"state": "cached" if is_taken else "stored"})
+        return json_response(self._row(uuid, None) | {"taken": is_taken})
 
     async def public_images(self, request: web.Request) -> web.Response:
         return json_response(self._held.details())

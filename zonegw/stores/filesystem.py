@@ -357,7 +357,7 @@ class FilesystemStore:
 
     def _lack(self, size: int) -> str | None:
         if self.used_bytes + size > self.max_bytes:
-            return "the data store's quota is used up (limits.data_store_max_bytes); delete images"
+            return "the data store's quota is used up (max_bytes, or limits.data_store_max_bytes); delete images"
         if self.free_bytes < size + self._disk_reserve_bytes:
             return "the data store's disk is nearly full; delete images to make room"
         return None

@@ -48,6 +48,7 @@ class DistributionReport(TypedDict):
     images: list[ImageDistribution]
     absent: list[AbsentImage]
     left_out: int
+    unreachable: SomeZones
     lacking: dict[str, int]
     owed: dict[str, int]
     complete: bool

@@ -1,5 +1,6 @@
 """A zone holds the public images (P6), and their copies cost uploads no space and owners no quota."""
 
+import asyncio
 import random
 
 import pytest
@@ -8,6 +9,7 @@ from raftreg.service import public_images
 from tests.harness.base_images import NAME, PINS, SIZE, edge_site
 from tests.harness.gateway import FORMATS, OCTETS, size_of, until
 from tests.harness.recovery_site import FILES
+from tests.zonegw.imports.test_imports import job_is_over, start
 from tests.zonegw.test_zones_that_end import output, raftreg, retire
 from zonegw.cli import main as zonegw_command
 from zonegw.copies.builds import Build, ranked
@@ -144,36 +146,93 @@ async def test_superseded_builds_give_up_their_space_and_a_rollback_fetches_one_
 
 
 @pytest.mark.parametrize("options", [{}, {"has_group": True}, {"deduplicates": True}])
-@pytest.mark.parametrize("is_partitioned", [False, True])
-async def test_an_upload_gets_the_space_of_the_least_useful_copy(tmp_path, options, is_partitioned):
+async def test_an_upload_gets_the_space_of_the_least_useful_copy(tmp_path, options):
     async with edge_site(tmp_path, store=SMALL, **options) as edge:
         current, old = [await edge.held(await edge.publish(name)) for name in (NAME, "old")]
         await edge.registered(old, "fra", "ams")
         await edge.change(old, os_hidden=True)
         await until(lambda: edge.ams.role.copies.prefetch.builds[old["id"]].is_superseded, "the scan")
-        if is_partitioned:
-            await edge.partition()
-            await until(lambda: not edge.ams.role.uplink.up, "the link to count as down")
         await edge.ams.clients.create_active(random.Random(-9).randbytes(3 * SIZE))
         assert (edge.holds(current), edge.holds(old)) == (True, False)
         await edge.ams.clients.create_active(random.Random(-8).randbytes(SIZE))
-        await edge.heal()
         await until(lambda: edge.lacking() == {current["id"]: "no_space"}, "the status")
         assert "public images" in edge.ams.role.status.document()["errors"]
         await edge.registered(current, "fra")
 
 
-@pytest.mark.parametrize("why", ["it would not be enough", "the home zone may be lost", "it is pinned"])
+@pytest.mark.parametrize("why", ["it would not be enough", "the home zone may be lost", "it is pinned", "partitioned"])
 async def test_a_copy_keeps_its_space_if(tmp_path, why):
     async with edge_site(tmp_path, store=SMALL) as edge:
         image, data = await edge.held(await edge.publish()), b"x" * SIZE * (5 if "enough" in why else 4)
         if "pinned" in why:
             assert (await edge.ams.zonegw("cache", "pin", image["id"]))["state"] == "stored"
+        if why == "partitioned":
+            await edge.partition()
+            await edge.ams.clients.cut_off()
         if "lost" in why:
             await edge.fra.stop()
         path = (await edge.ams.clients.create(**FORMATS))["file"]
         assert await edge.ams.clients.status("PUT", path, data=data, headers=OCTETS | size_of(data)) == 507
         assert await edge.boot() == image["id"]
+        if why == "partitioned":
+            await edge.ams.zonegw("data", "remove", image["id"])
+            await until(lambda: not edge.files(image), "the removal")
+            await edge.ams.clients.create_active(data)
+
+
+async def test_the_copies_return_after_an_upload_that_was_too_large(tmp_path):
+    async def endless():
+        for _ in range(100):
+            yield b"x" * 2 * SIZE
+            await asyncio.sleep(0.01)
+
+    async with edge_site(tmp_path, store=FILES + f"max_bytes = {120 * SIZE}\n") as edge:
+        (file,) = edge.files(image := await edge.held(await edge.publish(size=40 * SIZE)))
+        path = (await edge.ams.clients.create(**FORMATS))["file"]
+        assert await edge.ams.clients.status("PUT", path, data=endless(), headers=OCTETS) == 507
+        assert not file.exists()
+        await edge.held(image)
+
+
+async def test_copy_image_makes_a_prefetched_copy_permanent_within_the_quota(tmp_path):
+    async with edge_site(tmp_path) as edge, edge.registry.cluster.client() as client:
+        files = edge.files(image := await edge.held(await edge.publish()))
+        for copies in (1, 2):
+            await client.set_quota("other", bytes_max=copies * SIZE)
+            assert (
+                await start(edge.ams.clients, image, {"method": {"name": "copy-image"}, "stores": ["ams"]}, user="root")
+                == 202
+            )
+            await until(lambda: job_is_over(edge.ams.clients, image), "the import")
+            assert (await client.project("other"))["bytes"] == copies * SIZE
+            assert (await edge.boot(), edge.files(image), edge.ams.clients.parked()) == (image["id"], files, [])
+        await until(
+            lambda: ["prefetched" in at for at in edge.fra.clients.known(image)["locations"]] == [False] * 2, "it"
+        )
+        await edge.ask("DELETE", f"/v2/stores/fra/{image['id']}")
+        assert await edge.boot() == image["id"]
+
+
+@pytest.mark.parametrize("loss", ["retired", "deleted", "corrupt"])
+async def test_a_file_repairs_lost_data(tmp_path, loss):
+    async with edge_site(tmp_path) as edge:
+        if loss == "retired":
+            await edge.fra.link.disable()
+            image = await edge.publish()
+            await edge.fra.stop()
+            await retire(edge.registry.cluster, "--force")
+            said = await raftreg(edge.registry.cluster, "image", "distribution", "--wait", "5m", status=5)
+            assert "its data are lost" in said
+        else:
+            (stored,) = edge.files(image := await edge.held(await edge.publish()))
+            await edge.partition()
+            await edge.ams.clients.cut_off()
+            stored.unlink() if loss == "deleted" else stored.write_bytes(b"x" * SIZE)
+            assert await edge.ams.clients.status("GET", image["file"]) == 503
+            await until(edge.lacking, "the status")
+        (tmp_path / "build").write_bytes(edge.data[image["id"]])
+        seeded = await edge.ams.zonegw("cache", "pin", image["id"], "--file", tmp_path / "build")
+        assert (seeded["taken"], seeded["pinned"], await edge.boot()) == (True, "operator", image["id"])
 
 
 @pytest.mark.parametrize("options", [{}, {"holds": False}, {"has_group": True}])
@@ -206,10 +265,11 @@ async def test_a_file_ends_a_slow_transfer(tmp_path):
         file.write_bytes(edge.data[image["id"]])
         await edge.ams.zonegw("cache", "pin", image["id"], "--file", file)
         await edge.registered(image, "fra", "ams")
+        await until(lambda: not edge.ams.role.blobs.cache.files(), "the cached file to go")
 
 
 def test_the_newest_build_of_each_kind_is_fetched_first_and_dated_ones_last():
-    names = ["Rocky 9", "Debian 12 (20260101)", "Debian 12 minimal", "Debian 12", "Debian 12 (20260301)"]
+    names = ["Rocky 9", "Debian 12 (20260101)", "Debian 12 (2019)", "Debian 12", "Debian 12 (20260301)"]
     builds = [
         Build(name, 1, "owner", name, (name[0],), 1, created_at, True, False, True, "fetching")
         for created_at, name in enumerate(names)

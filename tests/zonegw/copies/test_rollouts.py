@@ -166,3 +166,24 @@ async def test_a_zone_that_fetches_nothing_uses_its_cached_predecessor_only_duri
         assert await edge.boot() == old["id"]
         await edge.heal()
         await edge.resolves_to(new)
+
+
+async def test_the_home_zone_retains_a_build_that_another_zone_deletes_and_replaces(tmp_path):
+    async with edge_site(tmp_path) as edge:
+        old = await edge.ams.clients.create_active(b"old", user="root", name=NAME, visibility="public", owner="other")
+        edge.data[old["id"]] = b"old"
+        await edge.fra.clients.seen(old, status="active")
+        await edge.fra.link.disable()
+        await edge.ask("DELETE", old["self"])
+        await edge.publish()
+        assert await edge.boot() == old["id"]
+
+
+async def test_pins_retain_a_build_that_is_deleted_before_the_next_one_is_renamed(tmp_path):
+    async with edge_site(tmp_path, **ZONES["pins"]) as edge:
+        old = await edge.held(await edge.publish())
+        await edge.fra.link.disable()
+        new = await edge.publish(f"{NAME} new")
+        await edge.ask("DELETE", old["self"])
+        await edge.change(new, name=NAME)
+        assert await edge.boot() == old["id"]

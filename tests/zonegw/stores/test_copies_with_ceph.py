@@ -48,17 +48,16 @@ async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_t
         first, second = [await edge.held(await edge.publish()) for _ in range(2)]
         await edge.registered(first, "fra")
         await until(lambda: len(ceph.rbd("ls", pool).split()) == 1, "the first build to leave the pool")
+        name = ceph.rbd("ls", pool).strip()
         await edge.fra.link.disable()
         await edge.publish()
         for old in (first, second):
             await edge.ask("DELETE", old["self"])
         assert await edge.boot() == second["id"]
-        await edge.ams.stop()
         token = create_token(
             edge.ams.home / "tokens.json", user="cinder", project="service", roles=["admin", "service"]
         )
-        await edge.ams.start()
         shown = await edge.ams.clients.get(second["self"], headers={"X-Auth-Token": token})
         for_cinder = await edge.ams.clients.get(f"{second['self']}/locations", headers={"X-Auth-Token": token})
         assert for_cinder[0]["url"] == shown["direct_url"]
-        assert f"/{pool}/{ceph.rbd('ls', pool).strip()}/" in shown["direct_url"]
+        assert f"/{pool}/{name}/" in shown["direct_url"]

@@ -38,6 +38,12 @@ def gateway_of(holder: str) -> str:
     return holder.rpartition("/")[0]
 
 
+def of_object(txn: Txn, name: str) -> UploadRow | None:
+    """The arrival that writes the object with this name, which may be one of its packs."""
+    row: UploadRow | None = txn.row(TABLE, name[:32].encode())
+    return row
+
+
 class Arrivals:
     """`uploads` by key."""
 
@@ -70,11 +76,6 @@ class Arrivals:
         """Whether this zone has begun to write data of the image into this store of its own."""
         rows = (txn.row(TABLE, key) for key in self._keys.get(uuid, ()))
         return any(row is not None and "from" not in row and row.get("store") == store for row in rows)
-
-    @staticmethod
-    def is_prefetching(txn: Txn, name: str) -> bool:
-        """Whether the object with this name is a prefetched copy on its way, or one of its packs."""
-        return bool((txn.row(TABLE, name[:32].encode()) or {}).get("is_prefetched"))
 
     @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:

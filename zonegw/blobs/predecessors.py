@@ -8,6 +8,7 @@ import re
 from collections import defaultdict
 from typing import NamedTuple
 
+from zonegw.access.identity import Identity
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
@@ -126,8 +127,23 @@ class Predecessors:
         """Stays equal for as long as the committed view and the `stand_ins` do."""
         return self._store.version(), self._cache.version
 
-    def stand_ins(self) -> dict[str, StandIn]:
-        """By the UUID of the predecessor. Don't change them."""
+    def find(self, who: Identity, uuid: str) -> Image | None:
+        """Services find a deleted predecessor too: they may ask with their own account for a tenant's choice."""
+        if not former_names.rows(read := self._store.committed(), uuid):
+            return None
+        is_for_service = who.is_service and self._catalogue.shared(read, uuid) is None
+        stand_in = (self._all() if is_for_service else self.stand_ins(who)).get(uuid)
+        return stand_in.image if stand_in else None
+
+    def by_number(self, who: Identity, number: int) -> Image | None:
+        return next((entry.image for entry in self.stand_ins(who).values() if entry.image["number"] == number), None)
+
+    def stand_ins(self, who: Identity) -> dict[str, StandIn]:
+        """By the predecessor's UUID. Owners and administrators get none: their jobs would import the build again."""
+        found = {} if who.is_admin else self._all()
+        return {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
+
+    def _all(self) -> dict[str, StandIn]:
         if (version := self.version()) != self._version:
             txn = self._store.committed()
             found = filter(None, (self._stand_in(txn, rollout) for rollout in self.rollouts(txn)))

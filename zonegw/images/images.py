@@ -15,9 +15,9 @@ from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners, trash
-from zonegw.blobs.predecessors import Predecessors, StandIn
+from zonegw.blobs.predecessors import Predecessors
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import former_names, level, overlay, prefetched, replicas, rotation
+from zonegw.database import level, overlay, prefetched, replicas, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
@@ -151,19 +151,8 @@ class Images:
         return self.readable(who, image)
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """As `find_committed`, but a predecessor is marked as such, and is found after its delete. Services find a
-        deleted one too: they may ask with their own account for the image that a tenant has chosen."""
-        read, wanted = self.store.committed(), uuid.lower()
-        if is_uuid(uuid) and former_names.rows(read, wanted):
-            is_for_service = who.is_service and self.catalogue.shared(read, wanted) is None
-            if stand_in := (self.predecessors.stand_ins() if is_for_service else self.stand_ins(who)).get(wanted):
-                return stand_in.image
-        return self.find_committed(who, uuid)
-
-    def stand_ins(self, who: Identity) -> dict[str, StandIn]:
-        """Owners and administrators get none: their jobs would import the new build again."""
-        found = {} if who.is_admin else self.predecessors.stand_ins()
-        return found and {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
+        """As `find_committed`, but a predecessor is marked as such, and is found after its delete."""
+        return (self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None) or self.find_committed(who, uuid)
 
     def lists(self, who: Identity, image: Image) -> bool:
         """Whether lists for `who` contain the image."""
@@ -194,8 +183,7 @@ class Images:
     def show_numbered(self, who: Identity, number: int) -> Image:
         """The image with this number. Raises what `show` does."""
         txn = self.store.committed()
-        deleted = (entry.image for entry in self.stand_ins(who).values() if entry.image["number"] == number)
-        image = self.catalogue.by_number(txn, number) or next(deleted, None)
+        image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
         if image is None:
             self.require_catalogue(txn)
         if image is None or not self.lists(who, image):

@@ -58,8 +58,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         # A page spans several views. A name that has moved between them would be missing, or lead to no data.
         for _ in range(_READS_MAX):
             query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
-            stand_ins, found = images.stand_ins(who), await _collect(images, who, query, turn)
-            if stand_ins == images.stand_ins(who):
+            stand_ins, found = images.predecessors.stand_ins(who), await _collect(images, who, query, turn)
+            if stand_ins == images.predecessors.stand_ins(who):
                 break
         if images.protections.reads_all(who):
             return found

@@ -16,7 +16,9 @@ Entries = Iterator[tuple[bytes, str]]
 def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> dict[str, Image | None]:
     """A query that doesn't match the predecessor gets the true images, and so does one that asks for a UUID."""
     found: dict[str, Image | None] = {}
-    for uuid, (image, replaces, is_listed) in images.stand_ins(who).items() if listing.PUBLIC in scopes else ():
+    for uuid, (image, replaces, is_listed) in (
+        images.predecessors.stand_ins(who).items() if listing.PUBLIC in scopes else ()
+    ):
         if is_listed and query.matches(image) and images.lists(who, image):
             found |= dict.fromkeys(replaces if query.uuids is None and query.number is None else ()) | {uuid: image}
     return found

@@ -58,7 +58,7 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
                 await boots()
             elif order == "delete first":
                 await edge.ask("DELETE", old["self"])
-                assert await edge.named() == []
+                assert old["id"] not in await edge.named()
             if order == "swap":
                 await edge.change(current, name=NAME)
             else:

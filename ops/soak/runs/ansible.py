@@ -127,13 +127,20 @@ def _run(parts: Sequence[str]) -> Outcome:
             control.require_secrecy(keystone.PASSWORD, AWKWARD[:7])
     if "upgrade" in parts:
         old, source = releases.earlier_package(DIRECTORY / "previous", None)
-        with (
-            _fresh_machines(package, outcome) as control,
-            keystone_at(control.site, "10.0.3.9", DIRECTORY / "central", "central") as server,
-        ):
-            _timed(outcome, "by_hand", lambda: _by_hand(control.site, old, source / "docs" / "guide", server))
-            _timed(outcome, "upgrade", lambda: _upgrade(control, server))
+        with _fresh_machines(package, outcome) as control, _keystones(control.site, DIRECTORY / "by-hand") as servers:
+            _timed(outcome, "by_hand", lambda: _by_hand(control.site, old, source / "docs" / "guide", servers))
+            _timed(outcome, "upgrade", lambda: _upgrade(control, servers))
     return outcome
+
+
+@contextlib.contextmanager
+def _keystones(site: Machines, directory: Path) -> Iterator[dict[str, keystone.Keystone]]:
+    directory.mkdir(exist_ok=True)
+    with contextlib.ExitStack() as ending:
+        yield {
+            zone: ending.enter_context(keystone_at(site, address, directory / zone, zone))
+            for zone, address in KEYSTONES.items()
+        }
 
 
 def _timed(outcome: Outcome, name: str, part: Callable[[], object]) -> None:
@@ -197,11 +204,7 @@ def _load(
 
 @contextlib.contextmanager
 def _declared_cloud(control: _Control) -> Iterator[_Cloud]:
-    with contextlib.ExitStack() as ending:
-        servers = {
-            zone: ending.enter_context(keystone_at(control.site, address, DIRECTORY / zone, zone))
-            for zone, address in KEYSTONES.items()
-        }
+    with _keystones(control.site, DIRECTORY) as servers:
         _boot(control.site, *AMS, FRA)
         cloud = _Cloud(control, servers)
         _timed(control.outcome, "three_commands", cloud.set_up)
@@ -352,13 +355,15 @@ class _Cloud:
         control.play("deploy", "--limit fra1", fails_with="zonegw peer remove fra2")
 
 
-def _by_hand(site: Machines, package: Path, pages: Path, server: keystone.Keystone) -> None:
+def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:
     """Follow the first cluster of the previous release, and make *ams* a group. Its further machines are the peers'."""
-    values = {"PASSWORD": "pa55word", "https://keystone.example:5000/v3": server.auth_url}
-    reader = Reader(site, values, {})
+    values = {"PASSWORD": "pa55word"}
+    reader = Reader(site, values, {KEYSTONES[zone]: server for zone, server in servers.items()})
     for machine in (*PEERS_BY_HAND, AMS[0], FRA):
         shutil.copy(package, site.path(machine, "/root"))
-    site.sh("10.0.0.1", openrc(server, "central"))
+    for zone, server in servers.items():
+        values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
+        site.sh("10.0.0.1", f"echo {openrc(server, zone)} >{zone}-openrc")
     reader.follow(str(pages / "first-cluster.md"))
     values |= {"10.0.1.10": "10.0.0.1", AMS[1]: "10.0.0.2", AMS[2]: "10.0.0.3"}
     config = site.path(AMS[0], "/etc/zonegw/zonegw.toml")
@@ -376,7 +381,7 @@ def _by_hand(site: Machines, package: Path, pages: Path, server: keystone.Keysto
     reader.follow(str(pages / "groups.md"), "Add the others")
 
 
-def _upgrade(control: _Control, server: keystone.Keystone) -> None:
+def _upgrade(control: _Control, servers: dict[str, keystone.Keystone]) -> None:
     site, require, peers = control.site, control.outcome.require, PEERS_BY_HAND
 
     def upgraded() -> list[str]:
@@ -397,8 +402,8 @@ def _upgrade(control: _Control, server: keystone.Keystone) -> None:
 
     tls = site.path(peers[0], "/etc/raftreg/clients/operator/tls")
     with (
-        _load(control, "upgrade_of_group", f"https://{peers[0]}:9292", server, peers, tls) as failures,
-        _load(control, "upgrade_of_single", f"https://{FRA}:9292", server, peers, tls),
+        _load(control, "upgrade_of_group", f"https://{peers[0]}:9292", servers["ams"], peers, tls) as failures,
+        _load(control, "upgrade_of_single", f"https://{FRA}:9292", servers["fra"], peers, tls),
     ):
         # A peer that runs, but won't start again.
         addition = "/run/systemd/system/raftreg@b.service.d"

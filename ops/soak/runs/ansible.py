@@ -39,6 +39,7 @@ from ops.package import deb, release
 from ops.soak import machines, releases
 from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
+from ops.soak.runs import first_hour
 from ops.soak.runs.first_hour import Reader, failed_starts, keystone_at, openrc
 from ops.soak.runs.upgrade import Kept
 from raftreg.client.client import Client
@@ -358,7 +359,7 @@ class _Cloud:
 def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:
     """Follow the first cluster of the previous release, and make *ams* a group. Its further machines are the peers'."""
     values = {"PASSWORD": "pa55word"}
-    reader = Reader(site, values, {KEYSTONES[zone]: server for zone, server in servers.items()})
+    reader = Reader(site, values, {first_hour.KEYSTONES["fra"]: servers["fra"]})
     for machine in (*PEERS_BY_HAND, AMS[0], FRA):
         shutil.copy(package, site.path(machine, "/root"))
     for zone, server in servers.items():

@@ -118,7 +118,9 @@ class Unseen:
         if (row := row_of(read, uuid)) is None or status == "deleted":
             return status, image, False
         registered = row["registered"]
-        is_known = status == "live" and (registered or image)["status"] in WITH_DATA
+        # An offer would make a prefetched copy permanent. That is right only if its home zone is gone.
+        is_prefetched = all("prefetched" in at for at in image["locations"])
+        is_known = status == "live" and (registered or image)["status"] in WITH_DATA and not is_prefetched
         is_being_sent = self._catalogue.has_pending(read, uuid) or self._catalogue.pending_create(read, uuid)
         may_offer = inquiry.may_offer(image, is_known=is_known) and not is_being_sent
         if may_offer or uuid not in self._looked_for:

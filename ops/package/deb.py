@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import importlib.metadata
+import platform
 import re
 import shutil
 import string
@@ -40,14 +41,17 @@ def build(wheel: Path, into: Path) -> Path:
     if run(python, "-I", "-c", "import sys; print(sys.version_info >= (3, 11))").strip() != "True":
         raise Skipped(f"{PYTHON} is older than 3.11: build it on Debian 12 or later")
     revision, date = _last_commit()
+    found, product = platform.freedesktop_os_release(), importlib.metadata.version("raftreg")
+    # As inspect.sh of the Ansible collection names a host's system. Debian's testing has no number.
+    system = re.sub("[^a-z0-9.]", "", found["ID"] + found.get("VERSION_ID", found.get("VERSION_CODENAME", "")))
     fields = {
-        "version": f"{importlib.metadata.version('raftreg')}-{revision}",
+        "version": f"{product}-{revision}+{system}",
         "architecture": run("dpkg", "--print-architecture").strip(),
         "python": python.name,
         # pip chooses wheels for the C library of this machine.
         "libc": run("getconf", "GNU_LIBC_VERSION").split()[1],
     }
-    package = into / "raftreg_{version}_{architecture}.deb".format(**fields)
+    package = into / f"raftreg_{product}_{system}_{fields['architecture']}.deb"
     with tempfile.TemporaryDirectory(prefix="raftreg-deb-") as directory:
         root = Path(directory)
         release.install(wheel, setup.LOCKS, root / ENVIRONMENT, str(python))

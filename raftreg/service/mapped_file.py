@@ -4,11 +4,23 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import lmdb
 
 _STEP_BYTES = 1 << 16
+
+
+@contextmanager
+def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]:
+    """An environment that its owner may have open too. Without a lock file it has not, and none is created: one that
+    belongs to root would keep the owner from starting. Raises lmdb.Error."""
+    has_lock = (directory / "lock.mdb").exists()
+    with lmdb.open(str(directory), readonly=True, create=False, lock=has_lock, max_dbs=databases_max) as environment:
+        complete(environment, directory)
+        yield environment
 
 
 def complete(environment: lmdb.Environment, directory: Path) -> None:

@@ -83,11 +83,7 @@ class StateReader:
 def committed_state(data_dir: Path) -> Iterator[StateReader]:
     """The latest commit of a peer, for another process. It pins pages of the file until the block ends."""
     path = store_path(data_dir)
-    with (
-        lmdb.open(str(path), readonly=True, create=False, max_dbs=NAMED_DATABASES_MAX) as env,
-        env.begin() as txn,
-    ):
-        mapped_file.complete(env, path)
+    with mapped_file.read_only(path, NAMED_DATABASES_MAX) as env, env.begin() as txn:
         meta, log = (env.open_db(name, txn=txn, create=False) for name in (b"meta", b"log"))
         row = txn.get(_GENERATION, db=meta)
         generation = 1 if row is None else int(msgpack.unpackb(unseal(_GENERATION, bytes(row))))

@@ -8,10 +8,11 @@ import asyncio
 import logging
 import os
 from functools import partial
+from pathlib import Path
 from uuid import uuid4
 
 from zonegw.config.limits import Limits
-from zonegw.database.store import Store
+from zonegw.database.store import Store, Txn
 from zonegw.stores.disk import DiskHangs
 from zonegw.stores.file_writer import fsync_directory
 from zonegw.stores.filesystem import FilesystemStore
@@ -31,7 +32,7 @@ class Mounts:
         self._limits = limits
         self.unmounted: str | None = None
         for one in files:
-            one.is_absent = not self._is_known(one, _identity(one))
+            one.is_absent = not self._is_known(one, identity_in(one.directory))
         self._note_unmounted()
 
     async def identify(self) -> set[str]:
@@ -39,7 +40,7 @@ class Mounts:
         silent = set()
         for store in self._files:
             try:
-                await store.mounted(self._is_known(store, await store.disk.call(partial(_identity, store))))
+                await store.mounted(self._is_known(store, await store.disk.call(partial(identity_in, store.directory))))
             except (DiskHangs, OSError) as error:
                 logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
                 silent.add(store.name)
@@ -71,26 +72,31 @@ class Mounts:
             logger.error("%s", self.unmounted)
 
     def _recorded(self, store: FilesystemStore) -> str | None:
-        found: str | None = self._store.read().row("meta", f"data_store.{store.name}".encode())
-        return found
+        return recorded(self._store.read(), store.name)
 
     def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
-        file, recorded = store.directory / IDENTITY_FILE, self._recorded(store)
-        if recorded is not None:
-            return found == recorded
+        file, known = store.directory / IDENTITY_FILE, self._recorded(store)
+        if known is not None:
+            return found == known
         if found is None:
             with file.open("a") as out:  # durable before the row; another gateway may do the same just now
                 out.write(f"{uuid4()}\n")
                 out.flush()
                 os.fsync(out.fileno())
             fsync_directory(file.parent)
-            found = _identity(store)
+            found = identity_in(store.directory)
         with self._store.transaction() as txn:
             txn.put_row("meta", f"data_store.{store.name}".encode(), found)
         return True
 
 
-def _identity(store: FilesystemStore) -> str | None:
+def recorded(txn: Txn, store: str) -> str | None:
+    """The ID of the directory that the store with this name has used."""
+    found: str | None = txn.row("meta", f"data_store.{store}".encode())
+    return found
+
+
+def identity_in(directory: Path) -> str | None:
     """What the store's directory calls itself. Further lines tell a copy from its original (`places`)."""
-    file = store.directory / IDENTITY_FILE
+    file = directory / IDENTITY_FILE
     return (file.read_text().strip().partition("\n")[0] or None) if file.exists() else None

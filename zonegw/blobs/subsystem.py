@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftreg.service.capacity.forecast import RoomForecast
-from zonegw.blobs import evidence, last_copies, other_users, places, unseen
+from zonegw.blobs import addresses, evidence, last_copies, other_users, places, unseen
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -53,6 +53,7 @@ class MachineBlobs:
         limits, catalogue = config.limits, Catalogue(now_us=now_us)
         self.store, self.own_stores = store, own
         own.follow(rows)
+        addresses.record(store, config)
         self.mounts = Mounts(store, own.files(), limits)
         self.link = Link(client, own.shared, Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits)
         self.transfers = RunningTransfers(name, own, client, limits)

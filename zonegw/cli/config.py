@@ -1,4 +1,4 @@
-"""`zonegw config check`: finds what would keep a gateway from starting."""
+"""`zonegw config check`: finds what would keep a gateway from starting, or from serving its data."""
 
 import argparse
 import shutil
@@ -15,7 +15,7 @@ from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
 from raftreg.service.typed_values import size_in_words
 from raftreg.storage.empty_disk import has_begun_to_wait
-from zonegw.cli import keys
+from zonegw.cli import keys, store_changes
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.images_tls import server_context
@@ -33,7 +33,7 @@ _EXAMPLES = """\
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "config", "check the configuration of a gateway, or describe its keys", _EXAMPLES)
-    text = "list all mistakes in the keys, files, certificate and addresses; the gateway may be running"
+    text = "list all mistakes in the keys, files, certificate, addresses and stores; the gateway may be running"
     add_witness(add_verb(verbs, "check", text, _check))
     keys.add(verbs)
 
@@ -43,6 +43,9 @@ def _check(arguments: argparse.Namespace) -> int:
     with mistakes.printed("zonegw") as warnings:
         chosen = configured_peer(arguments)
         require_valid(file, chosen)
+        with in_toml(file):
+            if isinstance(chosen, Config) and (problems := store_changes.problems(chosen, file)):
+                raise ConfigError(*problems)
     understood = list(_understood(chosen)) if isinstance(chosen, Config) else []
     document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
     return show(arguments, document, *map(printable, understood), config_check.verdict(file, warnings))

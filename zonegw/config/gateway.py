@@ -51,7 +51,7 @@ from zonegw.config.limits import DISK_KEYS, Limits
 from zonegw.config.notifications import NotificationRules
 from zonegw.config.quotas import QuotaRules
 from zonegw.config.scrub import ScrubRules
-from zonegw.config.stores import RbdConfig, Stores
+from zonegw.config.stores import RbdConfig, StoreName, Stores
 from zonegw.config.tenants import query_bytes
 
 # The registry accepts no longer project IDs.
@@ -221,6 +221,8 @@ class Config:
     """How much a project may have."""
     stores: Stores = ()
     """Where image data are kept, here and in other zones; default: in files below `data_dir`."""
+    abandoned_stores: tuple[StoreName, ...] = ()
+    """Stores whose data are given up: `zonegw config check` accepts that their entries are removed or changed."""
     trusted_proxies: Annotated[tuple[Network, ...], Key("images.trusted_proxies")] = ()
     """Proxies and balancers whose headers Forwarded and X-Forwarded-* are used: Proto, Host and Prefix for URLs in
     responses, For to tell clients apart that have no valid token yet."""

@@ -413,6 +413,16 @@ class LocalStore(Store):
         os.close(self._lock)
 
 
+@contextmanager
+def reading(directory: Path) -> Iterator[Txn]:
+    """The latest commit, for another process. A table that the store's release lacks raises KeyError when it is read.
+    Raises ConfigError, lmdb.Error."""
+    refuse_empty(directory)
+    with mapped_file.read_only(directory, len(TABLES)) as env, env.begin() as txn:
+        dbs = {name: env.open_db(name.encode(), txn=txn, create=False) for name in TABLES if txn.get(name.encode())}
+        yield _LocalTxn(txn, dbs, lambda _row: None)
+
+
 def refuse_empty(directory: Path) -> None:
     """Raise ConfigError if the store's file lost its content. LMDB would take it for a new one."""
     file = directory / "data.mdb"

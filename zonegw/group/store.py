@@ -39,19 +39,23 @@ Tables = dict[str, dict[bytes, bytes | None]]
 """New values by table and key; None for a deleted row."""
 
 
-class Log(Protocol):
-    """What the store needs of the group's Raft node."""
+class State(Protocol):
+    """What a reader needs of the replicated state."""
 
     def view(self) -> View: ...
+
+    def damaged(self, table: str) -> None:
+        """A row of this table was changed on this disk. Raises, unless the row is to be used as it is."""
+
+
+class Log(State, Protocol):
+    """What the store needs of the group's Raft node."""
 
     def append(self, payload: bytes, done: Callable[[Any], None]) -> None: ...
 
     def wake(self) -> None: ...
 
     def refusal(self) -> str | None: ...
-
-    def damaged(self, table: str) -> None:
-        """A row of this table was changed on this disk. Raises, unless the row is to be used as it is."""
 
 
 class Rows(Txn):
@@ -60,7 +64,7 @@ class Rows(Txn):
     __slots__ = ("_log",)
 
     def __init__(
-        self, log: Log, on_damage: Callable[[DamagedRow], None] = lambda _row: None,
+        self, log: State, on_damage: Callable[[DamagedRow], None] = lambda _row: None,
         callbacks: Callbacks | None = None,
     ) -> None:  # fmt: skip
         super().__init__(on_damage, callbacks)

@@ -56,6 +56,21 @@ _FREEING_LOOKS, _FREEING_LOOK_S = 100, 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
+def flat_directories(directory: Path, *further: Path) -> dict[str, Path]:
+    """Where Glance has put files, by their place."""
+    return {"": directory} | {str(number): more for number, more in enumerate(further, 1)}
+
+
+def path_in(flat: dict[str, Path], key: str) -> Path:
+    """Objects that other services have named are in the directory itself, where Glance keeps them."""
+    if not _is_name(key):
+        raise ValueError(f"{key!r} is not a data key")
+    plain, place = split_place(key)
+    if place and place in flat:
+        return flat[place] / plain
+    return flat[""] / key[:2] / key if is_own(key) else flat[""] / key
+
+
 class FilesystemStore:
     """Files under `directory`, at most `max_bytes` of them together. Other gateways write to one that `is_shared`."""
 
@@ -69,8 +84,7 @@ class FilesystemStore:
         self.name = name
         self.is_shared = is_shared
         self.directory = directory
-        # Where Glance has put files, by their place.
-        self._flat = {"": directory} | {str(number): more for number, more in enumerate(more_directories, 1)}
+        self._flat = flat_directories(directory, *more_directories)
         self._incoming = directory / "incoming"
         self.max_bytes = max_bytes
         self._disk_reserve_bytes = disk_reserve_bytes
@@ -147,13 +161,7 @@ class FilesystemStore:
                     await self._give_way(self._disk_reserve_bytes - self.free_bytes, mint_key())
 
     def path(self, key: str) -> Path:
-        """Objects that other services have named are in the directory itself, where Glance keeps them."""
-        if not _is_name(key):
-            raise ValueError(f"{key!r} is not a data key")
-        plain, place = split_place(key)
-        if place and place in self._flat:
-            return self._flat[place] / plain
-        return self.directory / key[:2] / key if is_own(key) else self.directory / key
+        return path_in(self._flat, key)
 
     def url(self, name: str) -> str:
         return self.path(name).absolute().as_uri()

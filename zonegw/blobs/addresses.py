@@ -1,0 +1,65 @@
+"""Addresses: where the configuration has put this zone's data stores.
+
+Each start records them, so that `zonegw config check` can tell a changed setting from a lost disk.
+"""
+
+from typing import NamedTuple
+
+from zonegw.config.gateway import Config
+from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
+from zonegw.database.store import Store, Txn
+from zonegw.stores.interface import DEFAULT_STORE
+
+DIRECTORY = "directory"
+# Rows with the prefix `data_store.` stay with their machine when it joins a group. No store's name has a dot.
+_ROW = b"data_store..addresses"
+
+Address = list[str]
+"""The kind of place, its name, and the other settings that select it. Of a directory: the further directories."""
+
+
+class History(NamedTuple):
+    """Addresses by store: at the `last` start, and `before` their latest change. Releases up to 0.3.0 record none."""
+
+    last: dict[str, Address] | None = None
+    before: dict[str, Address] | None = None
+
+
+def entries(config: Config) -> dict[str, StoreConfig]:
+    """This zone's stores by name, with the implicit one."""
+    implicit = FilesystemConfig(name=DEFAULT_STORE, directory=config.data_dir / "data")
+    return {entry.name: entry for entry in (implicit, *config.stores) if entry.zone is None}
+
+
+def configured(config: Config) -> dict[str, Address]:
+    return {name: _address(entry) for name, entry in entries(config).items()}
+
+
+def _address(entry: StoreConfig) -> Address:
+    match entry:
+        case FilesystemConfig():
+            return [DIRECTORY, *(str(path.absolute()) for path in (entry.directory, *entry.more_directories))]
+        case S3Config():
+            return ["bucket", entry.bucket, entry.endpoint, "virtual_hosted" if entry.virtual_hosted else ""]
+        case SwiftConfig():
+            account = entry.user if entry.auth == "v1" else f"{entry.project_domain}/{entry.project}"
+            return ["container", entry.container, entry.url or entry.auth_url, account, entry.region or ""]
+        case RbdConfig():
+            return ["pool", entry.pool, str(entry.ceph_conf.absolute())]
+    raise AssertionError(f"{type(entry).__name__} is no kind of store")
+
+
+def in_words(address: Address) -> str:
+    kind, name, *more = filter(None, address)
+    return f"{kind} {name} ({', '.join(more)})" if more else f"{kind} {name}"
+
+
+def history(txn: Txn) -> History:
+    return History(*txn.row("meta", _ROW) or ())
+
+
+def record(store: Store, config: Config) -> None:
+    """`store` is this machine's own database."""
+    if (last := history(store.read()).last) != (now := configured(config)):
+        with store.transaction() as txn:
+            txn.put_row("meta", _ROW, [now, last])

@@ -1,0 +1,233 @@
+"""The part of `zonegw config check` that finds image data which a change of [[stores]] would make unavailable.
+
+It only reads, and the gateway may be running. A store whose address is unchanged is never looked at: a gateway must
+be able to start while a store is down, and to recover a lost disk.
+"""
+
+import asyncio
+import os
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from raftreg.service import mistakes
+from zonegw.blobs import addresses, keys, mounts
+from zonegw.blobs.addresses import DIRECTORY, Address, History, in_words
+from zonegw.blobs.ledger import owners
+from zonegw.config.gateway import Config, load
+from zonegw.database import local_store
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.store import Txn, pack, unpack, uuid_text
+from zonegw.errors import ConfigError, GatewayError
+from zonegw.group.reading import UNREADABLE, zone_rows
+from zonegw.records import Image
+from zonegw.stores.filesystem import flat_directories, path_in
+from zonegw.stores.interface import Listing, is_key, is_own
+from zonegw.stores.opening import opened
+
+# Objects that are looked for in a store without files. Each takes one or two requests.
+_SAMPLE_MAX = 50
+
+
+@dataclass(frozen=True, slots=True)
+class _Change:
+    """A store whose address may have changed. `old` is None if it is not known, `new` if the store is dropped.
+    `data` are the keys that images have there, and `identity` is the ID of its directory."""
+
+    name: str
+    old: Address | None
+    new: Address | None
+    data: list[str]
+    identity: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Found:
+    """What is at a new address. `is_used`: it has image data, even if they are not the wanted ones."""
+
+    present: int = 0
+    missing: list[str] = field(default_factory=list)
+    is_used: bool = False
+    error: str | None = None
+
+
+def problems(config: Config, file: Path) -> list[str]:
+    """A sentence for each store that would lose data; doubtful cases are warnings."""
+    for name in config.abandoned_stores:
+        mistakes.warn(f"abandoned_stores: store {name} is not checked; remove its name once the gateway has started")
+    try:
+        history, changes = _read(config, _installed(file))
+    except UNREADABLE as error:
+        mistakes.warn(f"data_dir: the stores are not checked, because the database can't be read: {error}")
+        return []
+    found = {change.name: _search(config, change) for change in changes}
+    # Uploads may have gone to the wrong store meanwhile. They must not keep the operator from the right one.
+    is_undo = history.before == addresses.configured(config) and any(there.is_used for there in found.values())
+    refusals = []
+    for change in changes:
+        there = found[change.name]
+        if problem := _directory_problem(change, there):
+            is_refused = bool(change.data) and not _awaits_new_disk(change)
+        elif problem := _data_problem(config, change, there):
+            is_unproven = history.last is None and bool(there.present or (there.error and change.old is None))
+            is_refused = not (is_undo or is_unproven or _is_known_directory(change))
+        else:
+            continue
+        if is_refused:
+            way_out = f'To give the data up, set abandoned_stores = ["{change.name}"] (docs/guide/stores.md)'
+            refusals.append(f"stores[{change.name}]: {problem}. {way_out}")
+        else:
+            mistakes.warn(f"stores[{change.name}]: {problem}")
+    return refusals
+
+
+def _directory_problem(change: _Change, there: _Found) -> str | None:
+    """A wrong directory never gets uploads (`mounts`), so these problems can't come from undoing a mistake."""
+    old, new = change.old, change.new
+    if new is None or new[0] != DIRECTORY:
+        return None
+    if old and old[0] == DIRECTORY and (left := sum(_has_file(old, key) for key in there.missing)):
+        return (
+            f"the data of {_images(left)} are in {in_words(old)}, but not in {in_words(new)}. Correct the entry, or "
+            "move all files there"
+        )
+    if change.identity not in (None, mounts.identity_in(Path(new[1]))):
+        return (
+            f"{new[1]} is not the directory that this store has used before. Correct the entry, or mount its file "
+            f"system; if the directory is right, write {change.identity} to {mounts.IDENTITY_FILE} there"
+        )
+    return None
+
+
+def _data_problem(config: Config, change: _Change, there: _Found) -> str | None:
+    if not change.data:
+        return None
+    held = f"the store has the data of {_images(len(change.data))}{f' in {in_words(change.old)}' if change.old else ''}"
+    if change.new is None:
+        return f"{held}, but this configuration lacks it. Put its entry back, under this name"
+    if there.error:
+        return f"{held}, and {in_words(change.new)} can't be read: {there.error}. Correct the entry, or try again"
+    if not there.missing or (config.group and _is_known_directory(change)):  # other gateways have the rest
+        return None
+    return (
+        f"{held}, but {in_words(change.new)} lacks {len(there.missing)} of the {len(there.missing) + there.present} "
+        "that were looked for. Correct the entry, or copy the data there"
+    )
+
+
+def _is_known_directory(change: _Change) -> bool:
+    """Whether the store stays in files, for which `_directory_problem` decides."""
+    return bool(change.identity and change.new and change.new[0] == (change.old or change.new)[0] == DIRECTORY)
+
+
+def _awaits_new_disk(change: _Change) -> bool:
+    """Whether a release that records no addresses has already started with this directory, which has no ID yet."""
+    if change.old or change.new is None:
+        return False
+    directory = Path(change.new[1])
+    return (directory / "incoming").exists() and mounts.identity_in(directory) is None
+
+
+def _images(count: int) -> str:
+    return f"{count} image{'s' * (count != 1)}"
+
+
+# The database.
+
+
+def _installed(file: Path) -> Config | None:
+    """The configuration that `file` is to replace: NAME.toml for NAME.toml.SUFFIX."""
+    with suppress(ConfigError), mistakes.collected():
+        return load(file.with_suffix("")) if file.stem.endswith(".toml") else None
+    return None
+
+
+def _read(config: Config, installed: Config | None) -> tuple[History, list[_Change]]:
+    """Raises one of UNREADABLE."""
+    candidates = (config.data_dir, (installed or config).data_dir)
+    data_dir = next((path for path in candidates if (path / "store" / "data.mdb").exists()), None)
+    if data_dir is None:
+        return History(), []
+    with local_store.reading(data_dir / "store") as own:
+        history, new = addresses.history(own), addresses.configured(config)
+        old = history.last or (addresses.configured(installed) if installed else {})
+        if old == new:
+            return history, []
+        with zone_rows(data_dir, own) as rows:
+            data = _keys_by_store(rows, config) if rows else {}
+        names = {name for name in {*old, *new, *data} if not old or old.get(name) != new.get(name)}
+        return history, [
+            _Change(name, old.get(name), new.get(name), sorted(data.get(name, ())), mounts.recorded(own, name))
+            for name in sorted(names - set(config.abandoned_stores))
+        ]
+
+
+def _keys_by_store(rows: Txn, config: Config) -> dict[str, set[str]]:
+    """Without data that are known to be lost, and without Glance's data in a store that is left to another zone."""
+    left_to_others = {entry.name for entry in config.stores} - addresses.entries(config).keys()
+    found = defaultdict(set)
+    for image in _held_images(rows, config.zone):
+        for at in image["locations"]:
+            is_here = at["zone"] == config.zone and at["status"] == "active" and keys.is_valid(at["key"])
+            is_left = at["store"] in left_to_others and keys.is_borrowed(at["key"])
+            if is_here and not is_left and owners.owns(rows, image, at):
+                found[at["store"]].add(at["key"])
+    return found
+
+
+def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
+    """The images that may have data in this zone, with deleted ones whose data are retained."""
+    catalogue, mention = Catalogue(), pack("zone") + pack(zone)
+    for table in ("catalogue", "overlay"):
+        for key, row in rows.scan(table):
+            if mention in row and (image := catalogue.get(rows, uuid_text(key))):
+                yield image
+    for table in ("graves", "unseen"):
+        for _, row in rows.scan(table):
+            kept = unpack(row)
+            yield kept["image"] | {"locations": kept.get("locations", kept["image"]["locations"])}
+
+
+# The stores.
+
+
+def _search(config: Config, change: _Change) -> _Found:
+    if change.new is None or not change.data:
+        return _Found()
+    if change.new[0] == DIRECTORY:  # a `FilesystemStore` would remove the running uploads
+        missing = [key for key in change.data if not _has_file(change.new, key)]
+        return _Found(len(change.data) - len(missing), missing, len(missing) < len(change.data))
+    try:
+        return asyncio.run(_search_remote(config, change))
+    except GatewayError as error:
+        return _Found(error=str(error))
+
+
+async def _search_remote(config: Config, change: _Change) -> _Found:
+    store = opened(addresses.entries(config)[change.name], config.limits)
+    sample = change.data[:_SAMPLE_MAX]  # keys are random
+    try:
+        missing = [key for key in sample if {await store.size(name) for name in _names(key)} == {None}]
+        present = len(sample) - len(missing)
+        return _Found(present, missing, bool(present) or (isinstance(store, Listing) and await _has_objects(store)))
+    finally:
+        await store.close()
+
+
+async def _has_objects(store: Listing) -> bool:
+    async with aclosing(store.names()) as objects:
+        async for name, _, _ in objects:
+            if is_own(name):
+                return True
+    return False
+
+
+def _has_file(address: Address, key: str) -> bool:
+    directories = flat_directories(*map(Path, address[1:]))
+    return any(os.path.exists(path_in(directories, name)) for name in _names(key))
+
+
+def _names(key: str) -> list[str]:
+    return [key, f"{key}.manifest"] if is_key(key) else [keys.name_of(key)]

@@ -406,6 +406,9 @@ class PeerConfig:
     declared: bool = False
     """Whether this voter makes its store by itself when `data_dir` is empty: it then founds the cluster with the
     others in `raft.peers`, or catches up from them. Otherwise it refuses to start."""
+    bootstrap: bool = True
+    """Whether declared voters that are all empty bootstrap a new cluster. With `false` they wait until the first by
+    name has a file `bootstrap` in its `data_dir`, which it then deletes."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)

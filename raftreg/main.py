@@ -56,6 +56,7 @@ from raftreg.service import service_manager
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
+from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
 from raftreg.upgraded_store import UpgradedStore
@@ -109,7 +110,8 @@ async def _has_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
     if (own := declared.lacking(config)) is None:
         return True
     holder, connections = Holder(WithRenewal(config.tls, config.data_dir)), Connections(config.limits)
-    founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY)
+    permit = None if config.bootstrap else permit_file(config.data_dir)
+    founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY, permit)
     monitoring = split_address(config.monitoring_listen) if config.monitoring_listen else None
     decision = await decision_of(founding, split_address(config.raft_listen), monitoring, stop)
     if decision is not None:

@@ -61,6 +61,13 @@ def add(commands: Commands) -> None:
     adding.add_argument("directory", metavar="DIR", type=Path)
     adding.add_argument("--gateway", action="append", default=[], metavar="NAME=ZONE")
     adding.add_argument("--client", action="append", default=[], metavar="NAME")
+    adding.add_argument(
+        "--peer",
+        action="append",
+        default=[],
+        metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
+        help="in DIR/NAME/tls, to restore declared peers under new names; a running cluster needs `raftreg peer add`",
+    )
     adding.add_argument("--operator", action="store_true", help="the certificate that `raftreg` commands use")
     adding.add_argument("--replace", action="store_true", help="make a new key and certificate where DIR has one")
     revoking = add_command(
@@ -96,9 +103,10 @@ def add(commands: Commands) -> None:
 
 def _add(arguments: argparse.Namespace) -> int:
     gateways = init.parse_gateways(arguments.gateway)
-    if not (gateways or arguments.client or arguments.operator):
+    if not (gateways or arguments.client or arguments.operator or arguments.peer):
         raise WrongUsage("for whom? use --gateway NAME=ZONE or --client NAME")
     options = {"operator": arguments.operator, "replace": arguments.replace}
+    options["peers"] = [init.parse_peer(text) for text in arguments.peer]
     for place, is_new in init.add_certificates(arguments.directory, gateways, arguments.client, **options).items():
         kept = f"{place} exists and is kept; --replace makes a new key and certificate"
         print(f"certificate and key are in {place}" if is_new else kept)

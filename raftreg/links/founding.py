@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import msgspec
 
@@ -30,7 +31,8 @@ def reply(link: FrameProtocol, answer: Empty | Standing) -> None:
 
 
 class Founding:
-    """A voter until it has a store. `peers` are the Raft addresses of all voters by name, `waits_for` is a sentence."""
+    """A voter until it has a store. `peers` are the Raft addresses of all voters by name, `waits_for` is a sentence.
+    With a `permit`, it bootstraps an empty cluster only if that file exists."""
 
     def __init__(
         self,
@@ -40,7 +42,9 @@ class Founding:
         holder: Holder,
         connections: Connections,
         program: Program,
+        permit: Path | None = None,
     ) -> None:
+        self._permit = permit
         self._name, self._own, self.holder, self.connections, self._program = name, own, holder, connections, program
         self._others = {other: address for other, address in sorted(peers.items()) if other != name}
         self._told_a_founder = False
@@ -55,7 +59,9 @@ class Founding:
             while True:
                 self._told_a_founder = False
                 answers = await asyncio.gather(*(self._ask(*other) for other in self._others.items()))
-                decision = decide(self._name, self._own, dict(zip(self._others, answers, strict=True)), self._program)
+                by_name = dict(zip(self._others, answers, strict=True))
+                missing = None if self._permit is None or self._permit.exists() else self._permit
+                decision = decide(self._name, self._own, by_name, self._program, missing)
                 if isinstance(decision, str):
                     self._wait_for(decision)
                 elif isinstance(decision, Found) or not self._told_a_founder:

@@ -12,7 +12,7 @@ from raftreg.raft.founding import Empty, Found, Join
 from raftreg.raft.membership import decode
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.state.tables import FEATURE_LEVEL
-from raftreg.storage.empty_disk import disk_id, forget_disk_id
+from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit
 from raftreg.storage.identity import has_store, initialise_as, read_identity
 
 logger = logging.getLogger(__name__)
@@ -23,6 +23,7 @@ def lacking(config: PeerConfig) -> Empty | None:
     has_data = has_store(config.data_dir)
     if has_data and not _must_grow(config):
         forget_disk_id(config.data_dir)
+        forget_permit(config.data_dir)
         return None
     return Empty(disk_id(config.data_dir), config.cluster_peers, config.raft_peers[config.name], has_data)
 
@@ -45,5 +46,6 @@ def make_store(config: PeerConfig, decision: Found | Join) -> None:
     else:
         initialise_as(config.data_dir, replace(decision.identity, initial_level=FEATURE_LEVEL))
     forget_disk_id(config.data_dir)
+    forget_permit(config.data_dir)
     did = "founded" if isinstance(decision, Found) else "rejoined" if decision.recovering else "joined"
     logger.info("%s has %s cluster %s", config.name, did, read_identity(config.data_dir).cluster_id, extra=STATE_CHANGE)

@@ -293,13 +293,23 @@ def _subjects(gateways: dict[str, str], clients: Sequence[str]) -> dict[Path, Su
 
 
 def add_certificates(
-    directory: Path, gateways: dict[str, str], clients: Sequence[str], *, operator: bool = False, replace: bool = False
+    directory: Path,
+    gateways: dict[str, str],
+    clients: Sequence[str],
+    *,
+    operator: bool = False,
+    replace: bool = False,
+    peers: Sequence[PlannedPeer] = (),
 ) -> dict[Path, bool]:
-    """Make certificates for further gateways, given with their zones, and clients; returns where each is, and whether
-    it is new. `directory` is one that `initialise` made. Those that were made before stay as they are, unless they are
-    to be replaced. Raises InitError and makes none if one of the places has something else, or a revoked one."""
+    """Make certificates for further gateways, given with their zones, clients and peers; returns where each is, and
+    whether it is new. `directory` is one that `initialise` made. Those that were made before stay, unless they are to
+    be replaced. Raises InitError and makes none if one of the places has something else, or a revoked one."""
     _check_clients(clients)
+    for peer in peers:
+        check_plan(Plan([peer]))
+    hosts = {directory / peer.name: [config.split_address(at)[0] for at in _addresses([peer])] for peer in peers}
     wanted = {directory / place: subject for place, subject in _subjects(gateways, clients).items()}
+    wanted |= {place: Subject(place.name, "peer") for place in hosts}
     if operator:
         wanted[directory / CLIENTS / OPERATOR] = Subject(OPERATOR, "operator")
     authority = certificates.load_authority(directory)
@@ -318,7 +328,7 @@ def add_certificates(
         tls = (place / "tls").resolve()
         shutil.rmtree(tls, ignore_errors=True)
         with built(tls) as unfinished:
-            certificates.issue(authority, subject, unfinished)
+            certificates.issue(authority, subject, unfinished, hosts.get(place, ()))
     return {place / "tls": replace or place in missing for place in wanted}
 
 

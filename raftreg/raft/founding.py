@@ -20,6 +20,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import msgspec
 
@@ -85,8 +86,11 @@ def may_found(name: str, own: Empty) -> bool:
     return own.has_data or name == own.names[0]
 
 
-def decide(name: str, own: Empty, answers: Mapping[str, Answer], program: Program) -> Found | Join | str:
-    """The next step after one round of questions to all other voters, or a sentence that says why this voter waits."""
+def decide(
+    name: str, own: Empty, answers: Mapping[str, Answer], program: Program, missing_permit: Path | None = None
+) -> Found | Join | str:
+    """The next step after one round of questions to all other voters, or a sentence that says why this voter waits.
+    `missing_permit` is the file that it would need to bootstrap an empty cluster."""
     known = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
     empty = {other: answer for other, answer in {**known, name: own}.items() if isinstance(answer, Empty)}
     stores = {other: answer for other, answer in known.items() if isinstance(answer, Standing)}
@@ -107,6 +111,11 @@ def decide(name: str, own: Empty, answers: Mapping[str, Answer], program: Progra
     founder = (with_data or own.names)[0]
     if founder != name:
         return f"all peers are empty, and {founder} founds the {program.whole}"
+    if missing_permit and not own.has_data:
+        return (
+            f"all peers are empty, and bootstrap is false: mount their disks or restore their data. For a new, empty "
+            f"{program.whole}, create the file {missing_permit}"
+        )
     disks = tuple(sorted(answer.disk for answer in empty.values()))
     return Found(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
 

@@ -1,4 +1,4 @@
-"""The ID by which a declared voter's disk is known until it has a store (`raftreg.raft.founding`)."""
+"""The files of a declared voter until it has a store (`raftreg.raft.founding`): its disk's ID, and its permit."""
 
 import os
 import secrets
@@ -26,7 +26,20 @@ def has_begun_to_wait(data_dir: Path) -> bool:
 
 def forget_disk_id(data_dir: Path) -> None:
     """Call it before a store is used: if that is deleted later, the disk must not pass for one that never voted."""
-    file = store_path(data_dir) / _DISK_ID
+    _delete(store_path(data_dir) / _DISK_ID)
+
+
+def permit_file(data_dir: Path) -> Path:
+    """The file with which an operator allows one bootstrap, despite `bootstrap = false`."""
+    return data_dir / "bootstrap"
+
+
+def forget_permit(data_dir: Path) -> None:
+    """Call it before a store is used."""
+    _delete(permit_file(data_dir))
+
+
+def _delete(file: Path) -> None:
     if file.exists():
         file.unlink()
         sync_directory(file.parent)

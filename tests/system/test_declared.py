@@ -252,6 +252,35 @@ def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(si
     assert (site.cluster_of(*PEERS), site.file("b").read_text()) == (cluster, before)
 
 
+def test_with_bootstrap_off_empty_members_need_a_permit_that_counts_once(site):
+    for name in (*PEERS, *GATEWAYS):
+        settings = read_toml(site.file(name))
+        settings.get("group", settings)["bootstrap"] = False
+        site.file(name).write_text(to_toml(settings))
+    for members in (PEERS, GATEWAYS):
+        site.start(*members)
+        site.waits(members[0], f"create the file {site.volume(members[0]) / 'bootstrap'}")
+        (site.volume(members[0]) / "bootstrap").touch()
+        site.ready(*members)
+    cluster, backup = site.cluster_of(*PEERS), site.directory / "registry.backup"
+    site.raftreg("backup", "create", backup, "--config", site.file("a"))
+    for members, store in ((GATEWAYS, "replica"), (PEERS, "store")):
+        site.kill(*members)
+        for name in members:
+            shutil.rmtree(site.volume(name) / store)
+        site.start(*members)
+        site.waits(members[0], "bootstrap is false")
+
+    site.kill(*PEERS, *GATEWAYS)
+    (site.keys / "b/tls").chmod(0o700)
+    shutil.rmtree(site.keys / "b/tls")
+    site.raftreg("certificate", "add", site.keys, f"--peer=b={site.at['b']['raft']},{site.at['b']['api']}")
+    site.raftreg("restore", backup, site.file("a"), "--yes")
+    site.start(*PEERS)
+    site.ready(*PEERS)
+    assert site.cluster_of(*PEERS) == cluster
+
+
 def test_a_single_gateway_keeps_its_images_when_others_are_declared_beside_it(site):
     site.declare("z", ())
     site.start(*PEERS, "z")

@@ -86,6 +86,9 @@ class GroupRules:
     """How long another gateway that is connected may take for a forwarded request, after its last byte."""
     timing: GroupTiming = field(default_factory=GroupTiming)
     """Clocks of the consensus."""
+    bootstrap: bool = True
+    """Whether declared gateways that are all empty bootstrap a new group. With `false` they wait until the first by
+    name has a file `bootstrap` in its `data_dir`, which it then deletes."""
 
     @property
     def members(self) -> dict[str, tuple[str, str]]:

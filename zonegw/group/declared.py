@@ -18,7 +18,7 @@ from raftreg.peer.waiting import decision_of
 from raftreg.raft.founding import Empty, Found, Join
 from raftreg.raft.membership import Member, Membership
 from raftreg.service.logs import STATE_CHANGE
-from raftreg.storage.empty_disk import disk_id, forget_disk_id
+from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit, permit_file
 from raftreg.storage.identity import has_store, initialise_as, new_store
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -46,6 +46,7 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
                 return False
             _make(config, rules, store, authority, decision)
         forget_disk_id(target)
+        forget_permit(config.data_dir)
     return True
 
 
@@ -62,7 +63,8 @@ async def _decided(
         scope = PeerRecord.scope_of(config.zone, config.gateway)
         disk = disk_id(replica_directory(config.data_dir))
         own = Empty(disk, tuple(rules.members), rules.raft_peers[rules.name], has_data, scope)
-        founding = Founding(rules.name, own, rules.raft_peers, holder, Connections(config.limits), PROGRAM)
+        permit = None if rules.bootstrap else permit_file(config.data_dir)
+        founding = Founding(rules.name, own, rules.raft_peers, holder, Connections(config.limits), PROGRAM, permit)
         return await decision_of(founding, rules.raft_listen, config.monitoring_listen, stop)
     finally:
         shutil.rmtree(files, ignore_errors=True)

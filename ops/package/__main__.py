@@ -1,4 +1,4 @@
-"""`python -m ops.package` (`make package`): build the wheel, the Debian package and the container image.
+"""`python -m ops.package` (`make package`): build the wheel and its archive, the Debian package and the image.
 
 What this machine can't build is skipped, with the reason. The exit status is 1 if a build fails.
 """
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from chaos.checkout import ROOT
-from ops.package import deb, image, release
+from ops.package import deb, image, release, wheel_archive
 
 STEPS = ("wheel", "deb", "image")
 
@@ -24,7 +24,9 @@ def main() -> int:
     options = parser.parse_args()
     into, steps = options.into.resolve(), STEPS[: STEPS.index(options.last) + 1]
     # The guide installs raftreg_*.deb, so there must be only one.
-    for old in [file for pattern in ("raftreg-*.whl", "raftreg_*.deb", "raftreg_*.tar") for file in into.glob(pattern)]:
+    for old in [
+        file for pattern in ("raftreg-*.whl", "raftreg_*.deb", "raftreg_*.tar*") for file in into.glob(pattern)
+    ]:
         old.unlink()
     # Each is made of the one before.
     builds: dict[str, Callable[[Path], Path]] = {
@@ -36,13 +38,15 @@ def main() -> int:
     for number, step in enumerate(steps):
         try:
             built = builds[step](built)
+            files = [built, wheel_archive.build(built)] if step == "wheel" else [built]
         except release.Skipped as reason:
             print(f"package: skipped {' and '.join(steps[number:])}: {reason}")
             break
         except release.BuildError as error:
             print(f"package: {error}", file=sys.stderr)
             return 1
-        print(f"package: {built} ({built.stat().st_size / 1e6:.1f} MB)", flush=True)
+        for file in files:
+            print(f"package: {file} ({file.stat().st_size / 1e6:.1f} MB)", flush=True)
     return 0
 
 

@@ -40,7 +40,7 @@ def build(wheel: Path, into: Path) -> Path:
     python = Path(PYTHON).resolve()
     if run(python, "-I", "-c", "import sys; print(sys.version_info >= (3, 11))").strip() != "True":
         raise Skipped(f"{PYTHON} is older than 3.11: build it on Debian 12 or later")
-    revision, date = _last_commit()
+    revision, date = last_commit()
     found, product = platform.freedesktop_os_release(), importlib.metadata.version("raftreg")
     # As inspect.sh of the Ansible collection names a host's system. Debian's testing has no number.
     system = re.sub("[^a-z0-9.]", "", found["ID"] + found.get("VERSION_ID", found.get("VERSION_CODENAME", "")))
@@ -58,14 +58,14 @@ def build(wheel: Path, into: Path) -> Path:
         # The services can't write there, and would compile every module at every start.
         compiling = ("-q", "-s", root, "-p", "/", "--invalidation-mode", "checked-hash", root / ENVIRONMENT / "lib")
         run(python, "-I", "-m", "compileall", *compiling)
-        _add_files(root, date)
+        add_files(root, date)
         _add_control(root, fields)
         run("chmod", "-R", "u+w,go=u-w", root)
         run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", root, package)
     return package
 
 
-def _last_commit() -> tuple[str, str]:
+def last_commit() -> tuple[str, str]:
     """The number of commits, so that apt takes a later build for an upgrade, and the date of the last."""
     try:
         return run("git", "rev-list", "--count", "HEAD").strip(), run("git", "log", "-1", "--format=%cs").strip()
@@ -73,10 +73,11 @@ def _last_commit() -> tuple[str, str]:
         return "1", ""
 
 
-def _add_files(root: Path, date: str) -> None:
+def add_files(root: Path, date: str, environment: str = ENVIRONMENT) -> None:
+    """Add all but the Python `environment`: commands, units, manual and deployment files."""
     share, documents = root / "usr/share", root / "usr/share/doc/raftreg"
     for program in manuals.PARSERS:
-        _write(root / "usr/bin" / program, _LAUNCHER.format(environment=ENVIRONMENT, program=program).encode(), 0o755)
+        _write(root / "usr/bin" / program, _LAUNCHER.format(environment=environment, program=program).encode(), 0o755)
     for name, text in manuals.files(date):
         if name.startswith("man/"):
             _write(share / f"{name}.gz", gzip.compress(text.encode(), mtime=0))

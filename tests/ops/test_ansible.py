@@ -26,7 +26,9 @@ from tests.harness import private_ca
 SOURCE = ROOT / "ops" / "ansible"
 EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
 AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é\U0001f511"""
-FRESH = "==> version\n==> gateway\n==> proxies\n==> end\n"
+FRESH = "==> system\ndebian12 amd64\n" + "".join(
+    f"==> {name}\n" for name in ("python", "programs", "version", "running", "gateway", "group", "proxies", "end")
+)
 # The steps of deploy.yml on the control machine. In place of the others, each machine's files are printed.
 RENDER = """
 - hosts: raftreg_peers:raftreg_gateways
@@ -160,6 +162,7 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     assert [peer.name for peer in peers.values()] == ["10-0-0-2", "a.example", "true"]
     assert all(peer.declared and peer.raft_peers["a.example"] == "[fd00::1]:9590" for peer in peers.values())
     assert [host for host, gateway in gateways.items() if gateway.group] == ["ams1", "ams2", "ams3", "ams_4"]
+    assert not any(member.bootstrap for member in (*peers.values(), gateways["ams1"].group))
     assert all(gateway.hold_public is True for gateway in gateways.values())
     assert gateways["ams_4"].group.copies == 3
     assert (gateways["oslo"].zone, gateways["oslo"].advertise) == ("no", "https://[fd00::2]:9293")
@@ -210,6 +213,7 @@ def test_the_programs_accept_the_inventory_for_kolla(tmp_path):
     (tmp_path / "passwords.yml").write_text("keystone_admin_password: of-kolla\n")
     text = of_guide("Beside Kolla-Ansible").replace("/etc/kolla", str(tmp_path))
     cloud, peers, gateways = rendered(tmp_path, yaml.safe_load(text))
+    assert all(peer.backup.every_s for peer in peers.values())
     assert peers.keys() == gateways.keys() == {"control1", "control2", "control3"}
     assert (
         cloud["zones"]["ams"]["endpoints"]["internal"]

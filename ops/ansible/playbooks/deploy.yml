@@ -19,13 +19,28 @@
       vars: {ansible_become: false}
 
     - name: Install Python and HAProxy
-      ansible.builtin.script: install.sh python3 {{ cloud.gateways[inventory_hostname].packages | default([]) | join(' ') }}
+      ansible.builtin.script: >-
+        install.sh python3 {{ 'python3-venv' if package.python else '' }}
+        {{ cloud.gateways[inventory_hostname].packages | default([]) | join(' ') }}
       register: installed
       changed_when: "'Installing' in installed.stdout"
 
     - name: Install the package
       ansible.builtin.import_tasks: tasks/package.yml
-      when: inventory_hostname in cloud.outdated
+      when: package.is_outdated and not package.is_in_use
+
+    - name: Stop the empty members of a cluster that begins, which may wait with another list
+      ansible.builtin.systemd: {name: "{{ item }}", state: stopped}
+      loop: "{{ beginning | map(attribute='unit') | list }}"
+      when: package.is_in_use or not package.is_outdated
+
+    - name: Change the peers
+      ansible.builtin.import_tasks: tasks/voters.yml
+      when: cloud.changes_peers
+
+    - name: Turn off the peers that were removed
+      ansible.builtin.systemd: {name: "raftreg@{{ item }}", state: stopped, enabled: false}
+      loop: "{{ cloud.removed_peers[inventory_hostname] }}"
 
     - name: Configure the peers
       ansible.builtin.import_tasks: tasks/peer.yml
@@ -35,14 +50,17 @@
       ansible.builtin.import_tasks: tasks/gateway.yml
       when: inventory_hostname in cloud.gateways
 
-    - name: Refuse to found the registry a second time
+    - name: Refuse to bootstrap the registry a second time
       ansible.builtin.fail:
         msg: >-
-          No peer has data, but this cloud had a registry. The peers are prepared, and were not started. Mount their
-          disks, or run `raftreg restore BACKUP /var/lib/raftreg/NAME` at one of them, as backup.md of the manual
-          describes; then run this playbook again.
-      when: cloud.registry_is_lost
+          No peer has data in this run, and no other peer responds, but this cloud had a registry. The peers are
+          configured, and were not started. Mount their disks and run without --limit, or restore a backup with
+          -e raftreg_restore=FILE. For an empty registry, see "Lost disks" in ansible.md of the manual.
+      when: cloud.voters.is_lost
       run_once: true  # noqa: run-once[task]
+
+    - name: Bootstrap or restore
+      ansible.builtin.import_tasks: tasks/begin.yml
 
     # All new members run before the first restart: a group waits for them.
     - name: Start the peers
@@ -56,6 +74,16 @@
   handlers:
     - name: Reload HAProxy
       ansible.builtin.systemd: {name: haproxy, state: reloaded}
+
+- name: Replace the package where the operating system has changed, one machine at a time
+  hosts: raftreg_peers:raftreg_gateways
+  gather_facts: false
+  serial: 1
+  vars_files: [vars/names.yml]
+  tasks:
+    - name: Replace the package
+      ansible.builtin.include_tasks: tasks/replace_package.yml
+      when: package.is_outdated and package.is_in_use
 
 - name: Restart the peers whose configuration has changed, one at a time
   hosts: raftreg_peers
@@ -81,10 +109,11 @@
         name: raftreg@{{ peer.name }}
         state: healthy
         wait_s: "{{ cloud.wait_s }}"
+      register: registry
 
-    - name: Note that the registry exists
+    - name: Record the cluster and its epoch, for a restore
       ansible.builtin.copy:
-        content: "While this file exists, raftreg.cloud.deploy starts no peers that are all empty.\n"
+        content: "{{ registry.cluster | to_json }}\n"
         dest: "{{ cloud.secrets }}/founded"
         mode: "0600"
       delegate_to: localhost
@@ -126,15 +155,12 @@
       vars: {ansible_become: false}
 
     - name: Ask HAProxy at this machine's address, and at raftreg_zone_address
-      ansible.builtin.uri:
+      raftreg.cloud.service:  # The module `uri` of Debian 12 fails with the Python of Debian 13.
+        name: zonegw
+        state: reachable
         url: https://{{ item }}:9292/healthcheck
-        validate_certs: false  # The machine need not trust the certificate, whose names the plan has checked.
-        use_proxy: false
+        wait_s: "{{ cloud.wait_s }}"
       loop: "{{ [gateway.host, zone.host] | unique }}"
-      register: answer
-      until: answer is succeeded
-      retries: 10
-      delay: 2
 
     - name: Put the endpoints into Keystone's catalogue
       raftreg.cloud.keystone:
@@ -149,7 +175,7 @@
     # The module `command` would expand $NAME in a tag.
     - name: Set the replication rules  # noqa: command-instead-of-shell run-once[task]
       ansible.builtin.shell: >-
-        raftreg rule set --config {{ (cloud.secrets ~ '/registry') | quote }} --json --no-count
+        raftreg rule set {{ operator }} --json --no-count
         {{ '--dry-run' if ansible_check_mode else '' }} {{ cloud.rules[item] | map('quote') | join(' ') }}
         -- {{ item | quote }}
       loop: "{{ cloud.rules | list }}"

@@ -22,11 +22,11 @@
     - name: Back up the registry
       vars:
         voters: "{{ health.units | select('match', 'raftreg@') | map('replace', 'raftreg@', '') | list }}"
-        file: /var/backups/raftreg/before-{{ cloud.version }}.backup
+        file: /var/backups/raftreg/before-{{ package.version.partition('+')[0] }}.backup
       ansible.builtin.command:
         argv: [raftreg, backup, create, "{{ file }}", --config, "/var/lib/raftreg/{{ voters[0] }}"]
         creates: "{{ file }}"
-      when: inventory_hostname in cloud.outdated and voters | length > 0
+      when: package.is_outdated and voters | length > 0
 
     - name: Put the peers first, and the leaders of groups last
       ansible.builtin.add_host:
@@ -45,17 +45,5 @@
   vars_files: [vars/names.yml]
   tasks:
     - name: Upgrade this machine
-      when: inventory_hostname in cloud.outdated
-      block:
-        - name: Wait until the others can do without this machine
-          raftreg.cloud.service:
-            state: healthy
-            wait_s: "{{ cloud.wait_s }}"
-
-        - name: Install the package, which restarts the services
-          ansible.builtin.import_tasks: tasks/package.yml
-
-        - name: Wait until this machine is healthy
-          raftreg.cloud.service:
-            state: healthy
-            wait_s: "{{ cloud.wait_s }}"
+      ansible.builtin.import_tasks: tasks/replace_package.yml
+      when: package.is_outdated

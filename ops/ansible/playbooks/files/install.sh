@@ -1,6 +1,8 @@
 #!/bin/sh
 # Installs the packages that are missing, and each .deb file, given by its path. It needs no Python.
 set -e
+# On other systems, the plan has checked that the programs are there.
+command -v apt-get >/dev/null || exit 0
 export DEBIAN_FRONTEND=noninteractive
 for package; do
     shift

@@ -4,7 +4,7 @@
   block:
     - name: Write the authorities that the backups trust, with those of the control machine
       ansible.builtin.copy:
-        content: "{{ query('ansible.builtin.file', '/etc/ssl/certs/ca-certificates.crt', *zone.trusted) | join('\n') }}\n"
+        content: "{{ query('ansible.builtin.file', *zone.trusted) | join('\n') }}\n"
         dest: /etc/zonegw-server-backup.pem
         mode: "0644"
       diff: false

@@ -43,10 +43,10 @@
 - name: Make the directory for additions to the unit
   ansible.builtin.file: {path: /etc/systemd/system/zonegw.service.d, state: directory, mode: "0755"}
 
-- name: Let the gateway write to its stores
+- name: Let the gateway write to its stores, with the next configuration
   ansible.builtin.template:
     src: stores.conf.j2
-    dest: /etc/systemd/system/zonegw.service.d/stores.conf
+    dest: /etc/systemd/system/zonegw.service.d/stores.conf.ansible
     mode: "0644"
 
 - name: Write the next configuration of the gateway

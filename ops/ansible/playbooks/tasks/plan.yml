@@ -10,3 +10,7 @@
     upgrade: "{{ is_upgrade | default(false) }}"
   register: cloud
   run_once: true  # noqa: run-once[task]
+
+- name: Run modules with Python 3.11 or later, which need not be the default of this system
+  ansible.builtin.set_fact: {ansible_python_interpreter: "{{ package.python }}"}
+  when: package.python != ''

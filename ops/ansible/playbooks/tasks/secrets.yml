@@ -7,11 +7,22 @@
   ansible.builtin.copy: {content: "", dest: "{{ item }}/hold-public", force: false, mode: "0600"}
   loop: "{{ cloud.zones.values() | selectattr('holds_public') | map(attribute='secrets') | list }}"
 
+- name: Note a new registry, which schedules backups
+  ansible.builtin.copy: {content: "", dest: "{{ cloud.secrets }}/schedule-backups", force: false, mode: "0600"}
+  when: cloud.is_new
+
 - name: Make the authority of the registry, and the certificates of the peers
   ansible.builtin.command:
     argv: "{{ ['raftreg', 'init', cloud.secrets ~ '/registry', '--declared'] + cloud.peer_options }}"
   register: made
   changed_when: "'nothing was changed' not in made.stdout"
+  when: cloud.is_new
+
+- name: Make the certificates of other peers, with which the registry begins again
+  ansible.builtin.command:
+    argv: "{{ ['raftreg', 'certificate', 'add', cloud.secrets ~ '/registry', '--replace'] + cloud.peer_options }}"
+  changed_when: true
+  when: cloud.voters.begins and cloud.changes_peers
 
 - name: Make the certificates of the zones
   ansible.builtin.command:

@@ -3,4 +3,9 @@
 peer: "{{ cloud.peers[inventory_hostname] }}"
 gateway: "{{ cloud.gateways[inventory_hostname] }}"
 zone: "{{ cloud.zones[gateway.zone] }}"
+package: "{{ cloud.packages[inventory_hostname] }}"
+package_copy: /var/cache/raftreg.{{ 'tar.gz' if package.python else 'deb' }}
+beginning: "{{ cloud.beginning | selectattr('host', 'eq', inventory_hostname) | list }}"
+operator: --config {{ (cloud.secrets ~ '/registry') | quote }}
+invitation: "{{ cloud.secrets }}/invitation-{{ peer.name }}"
 ansible_pipelining: true

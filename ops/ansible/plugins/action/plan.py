@@ -7,34 +7,37 @@ variable `inspected`; with --limit, the others have none.
 from __future__ import annotations
 
 import difflib
-import functools
 import hashlib
-import ipaddress
-import json
 import re
-import subprocess
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from ansible.errors import AnsibleError
 from ansible.plugins.action import ActionBase
-from cryptography import x509
+
+from ..plugin_utils import clusters, keys, packages, registry
+from ..plugin_utils.errors import Refused
+from ..plugin_utils.keys import is_address
+from ..plugin_utils.rendering import as_options, as_toml, leaves
 
 Table = dict[str, Any]
 
 PEERS = "raftreg_peers"
 GATEWAYS = "raftreg_gateways"
 # The variables without `raftreg_`, with their types: of the whole cloud, of a zone, and of a machine.
-OF_CLOUD: Table = {"package": str, "secrets": str, "rules": dict, "wait_s": int}
+OF_CLOUD: Table = {
+    "package": str, "secrets": str, "rules": dict, "wait_s": int, "restore": str, "bootstrap_registry": bool,
+    "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool,
+}  # fmt: skip
 OF_ZONE: Table = dict.fromkeys((
     "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
     "admin_password", "admin_project",
 ), str) | {"server_backups": dict}  # fmt: skip
 OF_MACHINE: Table = {
-    "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict,
+    "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
 }  # fmt: skip
 VARIABLES = OF_CLOUD | OF_ZONE | OF_MACHINE
 # Enough for an election and a restart on a busy machine, but not to fill a large disk again.
@@ -47,13 +50,16 @@ OWN_INTERZONE = 9393
 # The shipped haproxy.cfg has so many servers.
 PROXIED_MAX = 3
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,59}[A-Za-z0-9])?")
-_HEADER = "# Written by raftreg.cloud.deploy. Change the inventory, not this file.\n"
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
-_KINDS = {str: "a string; put it in quotes", dict: "a mapping, such as {name: value}", int: "a whole number"}
-
-
-class Refused(Exception):
-    """The message says what is wrong, and what to do."""
+_KINDS = {
+    str: "a string; put it in quotes",
+    dict: "a mapping, such as {name: value}",
+    int: "a whole number",
+    bool: "true or false",
+}
+_BACKUPS = {"directory": "/var/backups/raftreg", "every_s": 3600}
+# The authorities that the control machine trusts, as Debian, Red Hat and SUSE keep them.
+_TRUSTED = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
@@ -65,24 +71,27 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 raise Refused(f"The inventory has no group {min(lacking)}. Add it, even if it is empty.")
             groups = {group: list(task_vars["groups"][group]) for group in (PEERS, GATEWAYS)}
             hosts = {host: task_vars["hostvars"][host] for members in groups.values() for host in members}
-            is_upgrade = self._task.args["upgrade"] in (True, "True")
-            given = {host: self._variables(host, found, is_upgrade) for host, found in hosts.items()}
+            is_upgrade, retires = (self._task.args.get(name) in (True, "True") for name in ("upgrade", "retire"))
+            needed = ("package", "wait_s", "wheel") if is_upgrade else (*OF_CLOUD, "zone") if retires else VARIABLES
+            given = {host: self._variables(host, found, needed) for host, found in hosts.items()}
             seen = {
                 host: _sections(found["inspected"]["stdout"]) for host, found in hosts.items() if "inspected" in found
             }
             plan = _Plan(groups, given, seen, Path(task_vars["inventory_dir"] or "."))
+            if retires:
+                return plan.of_retirement(task_vars["ansible_play_hosts_all"])
             return plan.of_package() if is_upgrade else plan.of_cloud()
         except (Refused, OSError) as error:
             return {"failed": True, "msg": f"{error} Nothing was changed."}
 
-    def _variables(self, host: str, found: Mapping[str, Any], is_upgrade: bool) -> Table:
-        """The variables of this collection, without their prefix. An upgrade needs no password."""
+    def _variables(self, host: str, found: Mapping[str, Any], needed: Container[str]) -> Table:
+        """The `needed` variables of this collection, without their prefix. An upgrade needs no password."""
         given = {"address": str(found.get("ansible_host", host))}
         for full in [name for name in found if name.startswith("raftreg_")]:
             if (name := full.removeprefix("raftreg_")) not in VARIABLES:
                 near = difflib.get_close_matches(name, VARIABLES, 1, 0)[0]
                 raise Refused(f"{host}: there is no variable {full}. Did you mean raftreg_{near}?")
-            if is_upgrade and name not in ("package", "wait_s"):
+            if name not in needed:
                 continue
             try:
                 # Before ansible-core 2.19, hostvars leaves an expression with an undefined variable as it is.
@@ -94,6 +103,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 ) from None
             if VARIABLES[name] is int and str(value).isdecimal():
                 value = int(value)
+            if VARIABLES[name] is bool:  # -e gives strings
+                value = {"true": True, "yes": True, "false": False, "no": False}.get(str(value).lower(), value)
             if value == "":
                 raise Refused(f"{host}: {full} is empty. If it is read from the environment, set the variable there.")
             if value is not None and type(value) is not VARIABLES[name]:
@@ -112,23 +123,37 @@ class _Plan:
         self._secrets = self._path(self._cloud.get("secrets", "raftreg-secrets"))
 
     def of_package(self) -> Table:
-        named = self._cloud.get("package")
-        files = [self._file(named, "package")] if named else sorted(map(str, self._directory.glob("raftreg_*.deb")))
-        if len(files) != 1:
-            raise Refused(f"{self._directory} has {len(files)} files raftreg_*.deb. Leave one, or set raftreg_package.")
-        asking = ["dpkg-deb", "--show", "--showformat=${Package} ${Version}", files[0]]
-        name, _, version = subprocess.run(asking, capture_output=True, text=True, check=False).stdout.partition(" ")
-        if name != "raftreg":
-            raise Refused(f"{files[0]} is not the Debian package of raftreg. `make package` builds that.")
-        outdated = [host for host, state in self._seen.items() if state["version"] != version]
+        found = packages.find(self._path(self._cloud.get("package", ".")))
         return {
-            "package": files[0],
-            "version": version,
-            "outdated": outdated,
+            "packages": {
+                host: packages.choose(host, state, found, self._given[host].get("wheel", False))
+                for host, state in self._seen.items()
+            },
+            "release": packages.release_of(found[0].version),
+            "wait_s": self._cloud.get("wait_s", WAIT_S),
+        }
+
+    def of_retirement(self, in_run: list[str]) -> Table:
+        zone, new_home = (self._cloud.get(name, "") for name in ("retire", "new_home"))
+        accepts_loss = self._cloud.get("accept_loss", False)
+        hosts = [host for host in self._gateways if self._given[host].get("zone") == zone]
+        if absent := set(hosts) - set(in_run):
+            raise Refused(f"{min(absent)} is left out. Run without --limit; if that machine is lost, delete its line.")
+        row = registry.check_retirement(self._secrets, zone, new_home, accepts_loss)
+        if row["live"] and not hosts:
+            raise Refused(f"The zone {zone} is running. List its gateways again, so that this playbook can stop them.")
+        return {
+            "zone": zone,
+            "new_home": new_home,
+            "retiring": hosts,
+            "must_drain": not accepts_loss and "retired" not in row,
+            "secrets": str(self._secrets),
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
     def of_cloud(self) -> Table:
+        if "retire" in self._cloud:
+            raise Refused("raftreg_retire is for the playbook raftreg.cloud.retire.")
         if len(self._peers) % 2 == 0:
             raise Refused(f"The group {PEERS} has {len(self._peers)} machines. Give it three or five.")
         for group in (self._peers, self._gateways):
@@ -141,31 +166,30 @@ class _Plan:
             by_zone.setdefault(_checked(self._given[host]["zone"], f"{host}: raftreg_zone"), []).append(host)
         if alike := [zone for zone in by_zone if [other.lower() for other in by_zone].count(zone.lower()) > 1]:
             raise Refused(f"The zones {' and '.join(alike)} differ only in their capitals. Spell each zone in one way.")
-        self._check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._given))
-        self._check_peers()
-        for host in self._seen:
-            self._check_machine(host)
-        package = self.of_package()
-        if other := [host for host in package["outdated"] if self._seen[host]["version"]]:
-            raise Refused(
-                f"{other[0]} has release {self._seen[other[0]]['version']}, and {package['package']} is "
-                f"{package['version']}. Run raftreg.cloud.upgrade first, or name the package that the machines have."
-            )
+        keys.check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._given), self._seen)
+        package, (steps, members) = self.of_package(), self._clusters(by_zone)
+        for host, chosen in package["packages"].items():
+            self._check_machine(host, members)
+            packages.check_same_release(host, self._seen[host]["version"], chosen)
+        # Earlier releases refuse the keys `bootstrap` and `images.hold_public`.
+        is_recent = not re.match(r"0\.[0-3]\.", package["release"])
+        guard = {"bootstrap": False} if is_recent else {}
         zones = {
-            zone: self._zone(zone, hosts) | {"holds_public": self._holds_public(zone, hosts, package["version"])}
+            zone: self._zone(zone, hosts)
+            | {"holds_public": is_recent and self._holds_public(zone, hosts), "guard": guard}
             for zone, hosts in by_zone.items()
             if self._seen.keys() & set(hosts)
         }
-        stores = [f"/var/lib/raftreg/{_name(host)}/store/data.mdb" in self._seen.get(host, ()) for host in self._peers]
-        is_empty = self._seen.keys() >= set(self._peers) and not any(stores)
+        peers = {host: self._peer(host, steps, guard) for host in self._peers if host in self._seen}
         rules = self._cloud.get("rules", {})
-        return package | {
+        return package | steps | {
             "secrets": str(self._secrets),
-            "registry_is_lost": is_empty and (self._secrets / "founded").exists(),
+            "has_permits": is_recent,
+            "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
             "peer_options": [f"--peer={_name(h)}={self._at(h, 9590)},{self._at(h, 9591)}" for h in self._peers],
             "gateway_options": [f"--gateway={zone}-1={zone}" for zone in zones],
-            "rules": {name: _options(one, f"raftreg_rules.{name}", "raftreg rule set") for name, one in rules.items()},
-            "peers": {host: self._peer(host) for host in self._peers if host in self._seen},
+            "rules": {name: as_options(rules[name], f"raftreg_rules.{name}", "raftreg rule set") for name in rules},
+            "peers": peers,
             "zones": zones,
             "gateways": {
                 host: self._gateway(host, name, zone, by_zone[name])
@@ -173,40 +197,42 @@ class _Plan:
             },
         }  # fmt: skip
 
+    def _clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str]]:
+        """The steps that bootstrap clusters and change the peers, and the members of the running registry."""
+        recorded, listed = clusters.recorded_peers(self._secrets), self._listed(self._peers, 9590)
+        running = registry.Registry()
+        if clusters.has_started(self._secrets) and recorded:
+            running = registry.ask(self._secrets, [*recorded.values(), *listed.values()])
+        peers = [self._machine(host, self._at(host, 9590)) for host in self._peers]
+        zones = {zone: [*map(self._machine, hosts)] for zone, hosts in by_zone.items()}
+        backup = {"restore": self._file(self._cloud["restore"], "restore")} if "restore" in self._cloud else {}
+        steps = clusters.plan(self._secrets, peers, zones, running, self._cloud | backup)
+        # Only after such a plan are the listed peers known to be all of the voters.
+        is_exact = running.members or steps["voters"]["begins"]
+        units = {host: re.findall(r"wants/raftreg@(.*)\.service", "\n".join(self._seen[host])) for host in self._seen}
+        return steps | {
+            "is_new": not recorded,
+            "changes_peers": bool(recorded)
+            and any((recorded != listed, *map(steps["voters"].get, ("joining", "leaving")))),
+            "former_peers": sorted(recorded.keys() - listed.keys()),
+            "removed_peers": {
+                host: [name for name in names if is_exact and name not in listed] for host, names in units.items()
+            },
+        }, running.members
+
+    def _machine(self, host: str, address: str = "") -> clusters.Machine:
+        return clusters.Machine(host, _name(host), address or self._address(host), self._seen.get(host, {}))
+
     # What must hold before anything is changed.
 
-    def _check_authority(self, directory: Path, pattern: str, hosts: list[str]) -> None:
-        """The machines have certificates of the authority in `directory`, or none. A new one is made only if all of
-        them were seen to have none."""
-        is_there = all((directory / name).exists() for name in ("ca.pem", "ca.key"))
-        for host in hosts:
-            if host not in self._seen and not is_there:
-                raise Refused(
-                    f"{directory} has no authority yet. To make one, run without --limit: {host} is left out."
-                )
-            for file in filter(re.compile(pattern).fullmatch, self._seen.get(host, ())):
-                if not is_there:
-                    raise Refused(
-                        f"{host} has {file}, but {directory} lacks ca.pem or ca.key of that authority. Restore "
-                        f"{self._secrets} from its backup, or set raftreg_secrets to where it is. A cloud that was set "
-                        "up by hand can only be upgraded."
-                    )
-                if _public_key(self._seen[host][file], file) != _public_key(
-                    (directory / "ca.pem").read_text(), "ca.pem"
-                ):
-                    raise Refused(
-                        f"{host} belongs to another cloud: its {file} is not the authority in {directory}. Correct the "
-                        "inventory or raftreg_secrets, or wipe that machine."
-                    )
-
-    def _check_peers(self) -> None:
-        for file in self._secrets.glob("registry/*/raftreg.toml"):
-            if (made := tomllib.loads(file.read_text())["raft"]["peers"]) != self._listed(self._peers, 9590):
-                raise Refused(f"The playbook can't change the peers. List those of the first run: {made}.")
-
-    def _check_machine(self, host: str) -> None:
+    def _check_machine(self, host: str, voters: Mapping[str, str]) -> None:
         state = self._seen[host]
-        files = [f"/var/lib/raftreg/{_name(host)}/raftreg.toml"] if host in self._peers else []
+        needed = {"tar", "haproxy", "openssl"} if host in self._gateways else {"tar"}
+        if " " not in state["system"] and (missing := sorted(needed - set(state["programs"].split()))):
+            raise Refused(f"{host}: install {' and '.join(missing)}. The playbook can do that only with apt.")
+        # `raftreg join` has written the file of a new voter.
+        is_stranger = host in self._peers and _name(host) not in voters
+        files = [f"/var/lib/raftreg/{_name(host)}/raftreg.toml"] if is_stranger else []
         for file in files + (["/etc/zonegw/zonegw.toml"] if host in self._gateways else []):
             if file in state and f"{file}.ansible" not in state:
                 raise Refused(f"{host}: {file} was written by hand, and would be lost. Use only raftreg.cloud.upgrade.")
@@ -214,7 +240,8 @@ class _Plan:
             return
         if state["proxies"]:
             raise Refused(
-                f"{host}: /etc/haproxy/haproxy.cfg serves something else, and would be lost. Use another machine."
+                f"{host}: /etc/haproxy/haproxy.cfg serves something else, and would be lost. Use another machine, or "
+                "delete the file if it is only your system's sample."
             )
         before = tomllib.loads(state["gateway"])
         if before.get("zone", self._given[host]["zone"]) != self._given[host]["zone"]:
@@ -222,63 +249,66 @@ class _Plan:
         if before.get("group", {}).get("name", _name(host)) != _name(host):
             raise Refused(f"{host} is called {before['group']['name']} in its group. Use that name in the inventory.")
 
-    def _check_machines_of(self, zone: str, hosts: list[str], record: Path) -> None:
-        before = record.read_text().split() if record.exists() else []
-        if before and not set(before) & set(map(self._address, hosts)):
-            raise Refused(
-                f"The zone {zone} is at {', '.join(before)}, and the inventory has none of these. An empty machine "
-                f"would take its place, without its data. Correct the address. If the zone has moved, or those "
-                f"machines are off for good, delete {record}."
-            )
-
-    def _check_images_authority(self) -> None:
-        lacking = [name for name in ("images-ca.pem", "images-ca.key") if not (self._secrets / name).exists()]
-        if lacking and any(self._secrets.glob("zones/*/images-*.pem")):
-            raise Refused(
-                f"{self._secrets} lacks {lacking[0]}. Restore it from its backup. For a new authority, which all "
-                "clients must then trust, delete images-ca.* and zones/*/images-*.pem there."
-            )
-
     # What the machines are to have.
 
-    def _peer(self, host: str) -> Table:
+    def _peer(self, host: str, steps: Table, guard: Table) -> Table:
+        name, voters = _name(host), steps["voters"]
+        has_data, has_file, is_managed = (
+            f"/var/lib/raftreg/{name}/{file}" in self._seen[host]
+            for file in ("store/data.mdb", "raftreg.toml", "raftreg.toml.ansible")
+        )
+        is_adopted = name in voters["joining"] or (has_file and not is_managed)
+        if not (is_adopted or voters["begins"] or (self._secrets / "registry" / name / "tls/cert.pem").exists()):
+            raise Refused(
+                f"{self._secrets} lacks the certificate of {name}. Restore a newer backup of it; or run `raftreg peer "
+                f"remove {name}` and move /var/lib/raftreg/{name} away, so that this playbook adds the peer again."
+            )
         fixed = {
-            "name": _name(host), "data_dir": ".", "declared": True, "tls": _TLS,
+            "name": name, "data_dir": ".", "declared": True, "tls": _TLS,
             "raft": {"listen": self._at(host, 9590), "peers": self._listed(self._peers, 9590)},
             "api": {
                 "listen": self._at(host, 9591),
-                "peers": {name: f"https://{at}" for name, at in self._listed(self._peers, 9591).items()},
+                "peers": {peer: f"https://{at}" for peer, at in self._listed(self._peers, 9591).items()},
             },
         }  # fmt: skip
-        values = self._settings(host, "peer_settings", {"monitoring": {"listen": "127.0.0.1:9592"}}, fixed)
-        return {"name": _name(host), "toml": _toml(values)}
+        defaults: Table = {"monitoring": {"listen": "127.0.0.1:9592"}}
+        if steps["is_new"] or (self._secrets / "schedule-backups").exists():
+            defaults["backup"] = _BACKUPS
+        return {
+            "name": name,
+            "raft": self._at(host, 9590),
+            "api": self._at(host, 9591),
+            "toml": as_toml(self._settings(host, "peer_settings", defaults, fixed | guard)),
+            "record": as_toml(fixed),
+            "has_data": has_data,
+            "is_adopted": is_adopted,
+        }
 
     def _zone(self, name: str, hosts: list[str]) -> Table:
         given, secrets = self._shared(OF_ZONE, hosts, f"the zone {name}"), self._secrets / "zones" / name
         inside = _host(given.get("zone_address", self._address(hosts[0])), "raftreg_zone_address")
         public = _host(given.get("public_address", inside), "raftreg_public_address")
-        self._check_machines_of(name, hosts, secrets / "machines")
-        registry = self._secrets / "registry"
-        copies = {f"tls/{file}": f"{registry}/gateways/{name}-1/tls/{file}" for file in ("cert.pem", "key.pem")}
-        copies["tls/ca.pem"] = f"{registry}/ca.pem"
-        has_group = any("/etc/zonegw/group-authority/ca.pem" in self._seen.get(host, ()) for host in hosts)
+        issued = self._secrets / "registry"
+        copies = {f"tls/{file}": f"{issued}/gateways/{name}-1/tls/{file}" for file in ("cert.pem", "key.pem")}
+        copies["tls/ca.pem"] = f"{issued}/ca.pem"
         zone: Table = {
             "first": next(host for host in hosts if host in self._seen), "secrets": str(secrets), "copies": copies,
-            "is_group": len(hosts) > 1 or has_group or (secrets / "group").exists(),
+            "is_group": clusters.is_group(self._secrets, name, [*map(self._machine, hosts)]),
             "host": _bracketed(inside), "advertise": f"https://{_bracketed(inside)}:{INTERZONE}",
             "machines": sorted(map(self._address, hosts)),
         }  # fmt: skip
         if zone["is_group"]:
-            self._check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts)
+            keys.check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts, self._seen)
             copies |= {f"group-authority/{file}": f"{secrets}/group/{file}" for file in ("ca.pem", "ca.key")}
-        zone["trusted"] = [self._file(given[key], key) for key in ("tls_ca", "keystone_ca") if key in given]
+        zone["trusted"] = [file for file in _TRUSTED if Path(file).exists()][:1]
+        zone["trusted"] += [self._file(given[key], key) for key in ("tls_ca", "keystone_ca") if key in given]
         if "tls_pem" in given:
             zone["tls_pem"] = self._file(given["tls_pem"], "tls_pem")
-            _check_certificate(zone["tls_pem"], [inside, public])
+            keys.check_certificate(zone["tls_pem"], [inside, public])
         else:
-            self._check_images_authority()
+            keys.check_images_authority(self._secrets)
             names = sorted({inside, public, *map(self._address, hosts)})
-            zone["tls_names"] = ",".join(f"{'IP' if _is_address(one) else 'DNS'}:{one}" for one in names)
+            zone["tls_names"] = ",".join(f"{'IP' if is_address(one) else 'DNS'}:{one}" for one in names)
             # Other names need another certificate.
             zone["tls_pem"] = f"{secrets}/images-{hashlib.sha256(zone['tls_names'].encode()).hexdigest()[:8]}.pem"
             zone["trusted"].append(str(self._secrets / "images-ca.pem"))
@@ -306,10 +336,8 @@ class _Plan:
             zone["login"]["ca_file"] = "/etc/zonegw/keystone-ca.pem"
         return zone
 
-    def _holds_public(self, zone: str, hosts: list[str], version: str) -> bool:
+    def _holds_public(self, zone: str, hosts: list[str]) -> bool:
         """The default of images.hold_public. secrets.yml records it for a new zone, before it makes the certificate."""
-        if re.match(r"0\.[0-3]\.", version):  # these releases refuse the key
-            return False
         has_certificate = (self._secrets / "registry/gateways" / f"{zone}-1").exists()
         is_new = not has_certificate and not any(self._seen[host]["gateway"] for host in hosts if host in self._seen)
         return is_new or (self._secrets / "zones" / zone / "hold-public").exists()
@@ -336,7 +364,7 @@ class _Plan:
             haproxy[f"IMAGES_{number}"] = self._at(other, OWN_IMAGES)
             haproxy[f"INTERZONE_{number}"] = self._at(other, OWN_INTERZONE)
         gateway: Table = {
-            "zone": name, "host": _bracketed(self._address(host)), "toml": _toml(values), "files": files,
+            "zone": name, "host": _bracketed(self._address(host)), "toml": as_toml(values), "files": files,
             "directories": [str(Path("/etc/zonegw", one)) for one in directories if isinstance(one, str)],
             "packages": ["haproxy", *(package for package, is_needed in needed.items() if is_needed)],
             "haproxy": haproxy | {"IMAGES_PEM": "/etc/haproxy/images.pem"},
@@ -346,7 +374,7 @@ class _Plan:
             # systemd takes backslashes out twice: from the file's value, and from the words of the command.
             words = [
                 re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
-                for word in _options(given["server_backups"], "raftreg_server_backups", "zonegw server backup")
+                for word in as_options(given["server_backups"], "raftreg_server_backups", "zonegw server backup")
             ]
             gateway["backup_options"] = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
         return gateway
@@ -373,7 +401,7 @@ class _Plan:
             fixed["group"] = {
                 "name": _name(host), "authority": "group-authority", "directory": "/var/lib/zonegw/group",
                 "raft_listen": self._at(host, 9390), "raft_peers": self._listed(hosts, 9390),
-                "api_listen": self._at(host, 9391), "api_peers": self._listed(hosts, 9391),
+                "api_listen": self._at(host, 9391), "api_peers": self._listed(hosts, 9391), **zone["guard"],
             }  # fmt: skip
         values = self._settings(host, "gateway_settings", defaults, fixed)
         # The same settings may serve zones with and without a group.
@@ -381,8 +409,8 @@ class _Plan:
 
     def _settings(self, host: str, variable: str, defaults: Table, fixed: Table) -> Table:
         """The user's settings replace `defaults`, and must not touch `fixed`, in which None keeps a key unset."""
-        values, taken = dict(_leaves(defaults)), dict(_leaves(fixed))
-        for key, value in _leaves(self._given[host].get(variable, {})):
+        values, taken = dict(leaves(defaults)), dict(leaves(fixed))
+        for key, value in leaves(self._given[host].get(variable, {})):
             named = f"{host}: raftreg_{variable}.{'.'.join(key)}"
             if "." in key[0]:
                 raise Refused(f"{named}: nest the parts of a key, as in {{log: {{format: json}}}}.")
@@ -420,7 +448,7 @@ class _Plan:
         return str(self._path(text))
 
     def _address(self, host: str) -> str:
-        if not _is_address(address := str(self._given[host]["address"])):
+        if not is_address(address := str(self._given[host]["address"])):
             raise Refused(
                 f"{host}: {address!r} is no IP address. Set raftreg_address to the one that the others reach."
             )
@@ -449,40 +477,12 @@ def _sections(output: str) -> dict[str, str]:
     return {name: text.strip() for name, text in zip(parts[::2], parts[1::2], strict=True)}
 
 
-def _public_key(pem: str, file: str) -> object:
-    """It stays when an authority is extended."""
-    try:
-        return x509.load_pem_x509_certificate(pem.encode()).public_key().public_numbers()  # type: ignore[union-attr]
-    except ValueError:
-        raise Refused(f"{file} is damaged: it is no certificate. Restore it.") from None
-
-
-def _check_certificate(file: str, names: list[str]) -> None:
-    if b"PRIVATE KEY-" not in Path(file).read_bytes():
-        raise Refused(f"raftreg_tls_pem: {file} has no key. Append it to the certificate and its chain.")
-    for name in names:
-        asking = ["openssl", "x509", "-noout", "-in", file, "-checkip" if _is_address(name) else "-checkhost", name]
-        if "does match" not in subprocess.run(asking, capture_output=True, text=True, check=False).stdout:
-            raise Refused(
-                f"raftreg_tls_pem: {file} does not begin with a certificate for {name}, so clients would refuse it. "
-                "Correct it, or raftreg_zone_address and raftreg_public_address."
-            )
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
-
-
 def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
 def _host(text: str, variable: str) -> str:
-    if not (_is_address(text) or re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9.-]*", text)):
+    if not (is_address(text) or re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9.-]*", text)):
         raise Refused(f"{variable} is {text!r}. Give a host name or an IP address, without https:// and port.")
     return text
 
@@ -495,61 +495,4 @@ def _checked(name: str, where: str) -> str:
 
 def _name(host: str) -> str:
     """A machine's name as a peer. TLS would not take an address for a name."""
-    return _checked(re.sub("[.:]", "-", host) if _is_address(host) else host, "the inventory")
-
-
-def _options(table: Any, where: str, command: str) -> list[str]:
-    """{to: [ams, fra], exact: true, property: {a: b}} as the options of a command."""
-    if not isinstance(table, dict):
-        raise Refused(f"{where} must be {_KINDS[dict]}, with the options of the command.")
-    options = []
-    for key, given in table.items():
-        values = given if isinstance(given, list) else [given]
-        if isinstance(given, dict):
-            values = [f"{name}={value}" if type(value) in (str, int) else None for name, value in given.items()]
-        flag = f"--{key.replace('_', '-')}"
-        if (flag, given) in (("--exact", True), ("--exact", False)):
-            options += [flag] * given
-        elif values and all(type(value) in (str, int) for value in values):
-            options += [f"{flag}={value}" for value in values]
-        else:
-            raise Refused(f"{where}.{key} needs strings or whole numbers. Put values such as no or 1.10 in quotes.")
-    if mistake := _mistake_in(command, *options):
-        raise Refused(f"{where}: {mistake}.")
-    return options
-
-
-@functools.cache
-def _mistake_in(command: str, *options: str) -> str:
-    """The command checks the values before it prints its help, which has the names."""
-    done = subprocess.run([*command.split(), *options, "--help"], capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        return done.stderr.strip().rpartition("\n")[2]
-    unknown = {option.partition("=")[0] for option in options} - set(re.findall(r"--[\w-]+", done.stdout))
-    return f"`{command}` has no option {min(unknown)}" if unknown else ""
-
-
-def _leaves(table: Table, above: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
-    for key, value in table.items():
-        if isinstance(value, dict):
-            yield from _leaves(value, (*above, key))
-        else:
-            yield (*above, key), value
-
-
-def _toml(document: Table) -> str:
-    return _HEADER + "".join(
-        f"{'.'.join(map(_key, key))} = {_value(value)}\n" for key, value in sorted(_leaves(document))
-    )
-
-
-def _key(name: str) -> str:
-    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _value(name)
-
-
-def _value(value: Any) -> str:
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{_key(key)} = {_value(item)}" for key, item in value.items() if item is not None) + "}"
-    if isinstance(value, list):
-        return f"[{', '.join(map(_value, value))}]"
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")
+    return _checked(re.sub("[.:]", "-", host) if is_address(host) else host, "the inventory")

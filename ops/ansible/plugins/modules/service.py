@@ -25,8 +25,9 @@ module: service
 short_description: Check, restart and wait for the peers and gateways of a machine
 description:
   - The next configuration of a service lies beside the one in use, with the ending C(.ansible).
-  - A peer is healthy if all voters are ready. A gateway is healthy if it is ready and reaches the registry and
-    Keystone, all of its group vote, and no copy of image data is missing.
+  - A peer is healthy if all voters are ready. A gateway is healthy if it is ready and online, reaches its stores
+    and Keystone, all of its group vote, and no copy of image data is missing.
+  - After a restart, neither may have an error that it did not have before.
 options:
   name:
     description: The unit. By default all units of the package that are enabled or run.
@@ -36,10 +37,15 @@ options:
       - C(checked) checks the next configuration. A stopped service gets it, a running one returns C(needs_restart).
       - C(restarted) waits until the others can do without the service, restarts it with the next configuration, and
         waits until it is healthy.
-      - C(healthy) only waits. It returns the C(units), and the machine's C(turn) in an upgrade.
+      - C(spare) is the first step of C(restarted), before a package restarts the services.
+      - C(healthy) only waits. It returns the C(units), a peer's C(cluster), and the machine's C(turn) in an upgrade.
+      - C(reachable) waits until C(url) responds.
     type: str
     required: true
-    choices: [checked, restarted, healthy]
+    choices: [checked, restarted, spare, healthy, reachable]
+  url:
+    description: The health check behind a proxy.
+    type: str
   read_at_start:
     description: Further files whose change needs a restart.
     type: list
@@ -51,11 +57,17 @@ options:
     default: 0
 """
 
+STATES = ("checked", "restarted", "spare", "healthy", "reachable")
+SANDBOX = "/etc/systemd/system/zonegw.service.d/stores.conf"
 UNITS = ("raftreg@*", "raftreg-observer@*", "zonegw", "zonegw-witness")
 # Longer than an election, for which a check may wait.
 ASK_S = 10.0
 # So long, a zone that has lost its disk causes a warning.
 NEWS_S = 24 * 3600
+# A restarted service is ready before it has tried its stores and Keystone.
+SETTLE_S = 5.0
+# With an error of these parts, a gateway fails requests.
+VITAL = re.compile("keystone|tokens file|disk|store .*")
 
 
 class Unhealthy(Exception):
@@ -70,8 +82,10 @@ class Service:
         directory = Path("/var/lib/raftreg", unit.partition("@")[2]) if self.is_peer else Path("/etc/zonegw")
         self._file = directory / ("raftreg.toml" if self.is_peer else "zonegw.toml")
         self._next = self._file.with_suffix(".toml.ansible")
+        # It exists from before a restart until the service is healthy, so a repeated run stops here too.
+        self._earlier_errors = directory / "errors-before-restart"
         self.status: dict[str, Any] = {}
-        """Of a gateway, as it was last seen."""
+        """As it was last seen."""
 
     # The configuration.
 
@@ -89,16 +103,23 @@ class Service:
         unfinished, owner = self._file.with_name(f".{self._file.name}.new"), self._next.stat()
         shutil.copy(self._next, unfinished)
         os.chown(unfinished, owner.st_uid, owner.st_gid)
+        if not self.is_peer:
+            shutil.copy(f"{SANDBOX}.ansible", SANDBOX)
         unfinished.replace(self._file)
         _run("systemctl", "daemon-reload")
 
-    def restart(self, wait_s: int) -> None:
+    def prepare_restart(self, wait_s: int) -> None:
         _wait(self._require_spare, wait_s)
+        if self.status and not self._earlier_errors.exists():
+            self._earlier_errors.write_text(json.dumps(list(self.errors)))
+
+    def restart(self, wait_s: int) -> None:
+        self.prepare_restart(wait_s)
         self.take_next()
         # It stays outdated until it is healthy, so the next run does not go on to another machine.
         os.utime(self._file, (0, 0))
         _run("systemctl", "restart", self.unit)
-        _wait(self.require_health, wait_s)
+        self.await_health(wait_s)
         os.utime(self._file)
 
     # Health.
@@ -107,15 +128,38 @@ class Service:
     def process(self) -> int:
         return int(_run("systemctl", "show", "--value", "--property=MainPID", self.unit))
 
-    def require_health(self) -> None:
+    @property
+    def errors(self) -> dict[str, str]:
+        """The errors by part. Those of a peer name none, and are told apart by their words."""
+        found = self.status.get("errors", {})
+        return {re.sub(r"\S*\d\S*", "", error): error for error in found} if self.is_peer else dict(found)
+
+    def await_health(self, wait_s: int) -> None:
+        _wait(self._require_health, wait_s)
+        if self._earlier_errors.exists():
+            time.sleep(SETTLE_S)
+            _wait(self._require_health, wait_s)
+            self._earlier_errors.unlink()
+
+    def await_response(self, url: str, wait_s: int) -> None:
+        _wait(lambda: self._get(url), wait_s)
+
+    def _require_health(self) -> None:
         self._require_ready()
-        if re.search(r"/usr/lib/raftreg/.* \(deleted\)", Path(f"/proc/{self.process}/maps").read_text()):
+        if re.search(r"(/usr/lib/raftreg/|/opt/raftreg).* \(deleted\)", Path(f"/proc/{self.process}/maps").read_text()):
             raise Unhealthy("it runs a release that is no longer installed; restart it")
         self._require_others()
-        if self.status.get("state") == "degraded":
-            raise Unhealthy(f"it does not reach the registry: {self.status['errors']}")
-        if error := self.status.get("errors", {}).get("keystone"):
-            raise Unhealthy(error)
+        if not self.is_peer and (state := self.status.get("state", "online")) != "online":
+            raise Unhealthy(f"its zone is {state}, and not in step with the registry: {self.errors}")
+        known = json.loads(self._earlier_errors.read_text()) if self._earlier_errors.exists() else self.errors
+        for part, error in self.errors.items():
+            if not self.is_peer and VITAL.fullmatch(part):
+                raise Unhealthy(f"{part}: {error}")
+            if part not in known:
+                raise Unhealthy(
+                    f"it has a new error since its restart: {error}. Undo the change; to accept the error, delete "
+                    f"{self._earlier_errors}"
+                )
 
     def require_listed_group(self) -> None:
         """A gateway whose line was deleted still counts for the majority."""
@@ -145,6 +189,7 @@ class Service:
 
     def _require_others(self) -> None:
         if self.is_peer:
+            self.status = json.loads(self._get(f"{self._own_url()}/registry/v1/status"))
             for voter in json.loads(self._get(f"{self._own_url()}/registry/v1/voters"))["voters"].values():
                 self._get(f"{voter['api']}/readyz")
         elif self.unit == "zonegw":
@@ -193,11 +238,12 @@ def _run(*command: str) -> str:
     return done.stdout
 
 
-def _wait(require: Callable[[], None], wait_s: int) -> None:
+def _wait(require: Callable[[], object], wait_s: int) -> None:
     end = time.monotonic() + wait_s
     while True:
         try:
-            return require()
+            require()
+            return
         except (Unhealthy, FileNotFoundError, ProcessLookupError) as reason:  # The process may end at any time.
             if time.monotonic() > end:
                 raise Unhealthy(f"not healthy after {wait_s} s (raftreg_wait_s): {reason}") from None
@@ -215,7 +261,7 @@ def main() -> None:
     module = AnsibleModule(
         {
             "name": {"type": "str"}, "wait_s": {"type": "int", "default": 0},
-            "state": {"type": "str", "required": True, "choices": ["checked", "restarted", "healthy"]},
+            "state": {"type": "str", "required": True, "choices": STATES}, "url": {"type": "str"},
             "read_at_start": {"type": "list", "elements": "str", "default": []},
         },
         supports_check_mode=True,
@@ -227,8 +273,13 @@ def main() -> None:
     for service in services:
         try:
             if given["state"] == "healthy":
-                _wait(service.require_health, given["wait_s"])
+                service.await_health(given["wait_s"])
                 service.require_listed_group()
+            elif given["state"] == "reachable":
+                service.await_response(given["url"], given["wait_s"])
+            elif given["state"] == "spare":
+                if not module.check_mode:
+                    service.prepare_restart(given["wait_s"])
             elif given["state"] == "restarted":
                 result["changed"] = True
                 if not module.check_mode:
@@ -240,8 +291,10 @@ def main() -> None:
                     service.take_next()
         except (Unhealthy, OSError, tomllib.TOMLDecodeError) as reason:
             module.fail_json(msg=f"{service.unit}: {reason}. See `journalctl -u {service.unit}` on this machine.")
-        for name, error in service.status.get("errors", {}).items():
-            module.warn(f"zone {service.status['zone']}, {name}: {error}")
+        for name, error in service.errors.items():
+            module.warn(
+                f"{service.unit}: {error}" if service.is_peer else f"zone {service.status['zone']}, {name}: {error}"
+            )
         if (began := service.status.get("began_empty")) and time.time() - began["at_us"] / 1e6 < NEWS_S:
             module.warn(
                 f"zone {service.status['zone']} began anew on an empty disk. Its queued writes are lost, and so are "
@@ -249,7 +302,8 @@ def main() -> None:
             )
     leads = any(service.status.get("group", {}).get("leads", False) for service in services)
     turn = 2 * (not any(service.is_peer for service in services)) + leads
-    module.exit_json(**result, units=[service.unit for service in services], turn=turn)
+    cluster = {key: services[0].status.get(key) for key in ("cluster_id", "epoch")}
+    module.exit_json(**result, cluster=cluster, units=[service.unit for service in services], turn=turn)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,85 @@
+"""What the control machine learns from the `raftreg` command: of the running registry, and of a backup."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from .errors import Refused
+
+
+@dataclass(frozen=True)
+class Registry:
+    """The names of the `running` peers. Only with a leader there are `members`, which are the Raft addresses of voters
+    and learners by name, and the `zones` of `raftreg zone list`."""
+
+    running: frozenset[str] = frozenset()
+    members: dict[str, str] = field(default_factory=dict)
+    learners: frozenset[str] = frozenset()
+    zones: dict[str, Any] = field(default_factory=dict)
+
+
+def _raftreg(*arguments: object) -> Any:
+    """The command's JSON, which `status` also prints when it fails."""
+    done = subprocess.run(["raftreg", *map(str, arguments), "--json"], capture_output=True, text=True, check=False)
+    if not done.stdout:
+        raise Refused(f"{done.stderr.strip()}.")
+    return json.loads(done.stdout)
+
+
+def ask(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
+    """Ask the peers at these addresses."""
+    options = [f"--endpoint=https://{address.rpartition(':')[0]}:9591" for address in sorted(set(raft_addresses))]
+    options.append(f"--tls={secrets}/registry/clients/operator/tls")
+    peers = [peer for peer in _raftreg("status", *options).values() if "cluster_id" in peer]
+    if len({peer["cluster_id"] for peer in peers}) > 1:
+        found = ", ".join(f"{peer['name']} to {peer['cluster_id']}" for peer in peers)
+        raise Refused(f"The peers belong to different clusters: {found}. Stop and wipe those of the wrong one.")
+    running = frozenset(peer["name"] for peer in peers)
+    if not (voters := next((peer["voters"] for peer in peers if peer["role"] == "leader"), None)):
+        return Registry(running)
+    rows = _raftreg("peer", "list", *options)["peers"]
+    members = {row["name"]: row["raft"] for row in rows if row["name"] in voters["names"] + voters["learners"]}
+    return Registry(running, members, frozenset(voters["learners"]), _raftreg("zone", "list", *options)["zones"])
+
+
+def restore_of(backup: Path, record: Path) -> dict[str, Any]:
+    """The files and the new epoch of a restore. `record` has the cluster and its last epoch, unless 0.3.0 wrote it."""
+    label, text = _raftreg("backup", "verify", backup), record.read_text() if record.exists() else ""
+    known = json.loads(text) if text.startswith("{") else label
+    if label["cluster_id"] != known["cluster_id"]:
+        raise Refused(
+            f"{backup} is of cluster {label['cluster_id']}, and this cloud has {known['cluster_id']}. Name another "
+            f"backup; if this one is right, empty the file {record}."
+        )
+    folder = backup.with_name(f"{label['cluster_id']}-{label['peer']}.archive")
+    if label["archive_not_found"] and not folder.is_dir():
+        raise Refused(f"{backup} needs its archive files. Copy {folder.name} too; if that is lost, create it empty.")
+    return {
+        "files": [str(backup), *map(str, backup.parent.glob(f"{label['cluster_id']}-*.archive"))],
+        # A restore takes two epochs, and zones refuse one that they have seen.
+        "record": {"cluster_id": label["cluster_id"], "epoch": max(label["epoch"], known["epoch"]) + 2},
+    }
+
+
+def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool) -> Any:
+    """Return the zone's row. Refuses the loss of image data, and what the registry would refuse later."""
+    config = f"--config={secrets}/registry"
+    zones = _raftreg("zone", "list", config)["zones"]
+    homes = sorted(name for name, row in zones.items() if name != zone and "retired" not in row)
+    if zone not in zones:
+        raise Refused(f"raftreg_retire must be one of the zones {', '.join(zones)}.")
+    if new_home not in homes:
+        raise Refused(f"raftreg_new_home must be another zone: {', '.join(homes) or 'there is none'}.")
+    if accepts_loss or "retired" in zones[zone]:
+        return zones[zone]
+    if lost := _raftreg("zone", "retire", zone, "--new-home", new_home, "--dry-run", config)["lost"]:
+        raise Refused(
+            f"Images whose data only {zone} has: {len(lost)}. `raftreg zone retire {zone} --new-home {new_home} "
+            "--dry-run` lists them. Copy or delete them, or add -e raftreg_accept_loss=true."
+        )
+    return zones[zone]

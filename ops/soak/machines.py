@@ -1,6 +1,6 @@
 """Fresh Debian machines with a real systemd: containers of systemd-nspawn on a private network, 10.0.0.0/16.
 
-All start from one root file system, which debootstrap makes once in .run/soak/debian; their changes are kept in memory.
+All of a release start from one root file system, which debootstrap makes in .run/soak; their changes stay in memory.
 It has a minimal Debian with an SSH server, and root can log in at every machine. The network has no way out, so `apt`
 runs with the network of this machine.
 """
@@ -47,18 +47,23 @@ def check_possible() -> None:
         raise Skipped("it needs root, for containers and their network")
 
 
-def _make_base() -> None:
-    if BASE.exists():
-        return
-    unfinished = BASE.with_suffix(".unfinished")
+def _make_base(release: str = "") -> Path:
+    """The root file system of a Debian release, by default that of this machine."""
+    own = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    base = BASE if release in ("", own) else BASE.with_name(release)
+    if base.exists():
+        return base
+    unfinished = base.with_suffix(".unfinished")
     run("rm", "-rf", "--one-file-system", unfinished)
     unfinished.mkdir(parents=True)
-    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    run("debootstrap", "--variant=minbase", f"--include={_PACKAGES}", release, unfinished)
-    run("chroot", unfinished, "sh", "-ec", _SSH)
+    run("debootstrap", "--variant=minbase", f"--include={_PACKAGES}", release or own, unfinished)
+    if base == BASE:
+        run("chroot", unfinished, "sh", "-ec", _SSH)
+    else:
+        run("cp", "-a", BASE / "root/.ssh", unfinished / "root")
     # Each machine gets its own at its start.
     (unfinished / "etc/machine-id").write_text("")
-    unfinished.rename(BASE)
+    return unfinished.rename(base)
 
 
 class Machines:
@@ -83,15 +88,16 @@ class Machines:
     def started(self) -> list[str]:
         return list(self._init)
 
-    def sh(self, address: str, command: str, *, status: int | None = 0) -> str:
-        """Run a command as root; returns its output and errors. Variables and the working directory are kept."""
+    def sh(self, address: str, command: str, *, status: int | None = 0, outside: bool = False) -> str:
+        """Run a command as root; returns its output and errors. Variables and the working directory are kept.
+        With `outside` it has the network of this machine, as apt does."""
         if address not in self._init:
-            self._boot(address)
+            self.boot(address)
         script = (
             f"set -a -e -o pipefail; cd; touch {_SHELL_STATE}; . {_SHELL_STATE}\n{command}\nended=$?\n"
             f'{{ export -p; echo "cd ${{PWD@Q}}"; }} >{_SHELL_STATE}; exit $ended'
         )
-        network = () if re.match(r"apt(-get)? ", command) else ("--net",)
+        network = () if outside or re.match(r"apt(-get)? ", command) else ("--net",)
         entering = ("nsenter", f"--target={self._init[address]}", *_NAMESPACES, *network, "env", "-i", *_ENVIRONMENT)
         done = subprocess.run(
             [*entering, "bash", "-c", script], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
@@ -112,7 +118,7 @@ class Machines:
     def path(self, address: str, file: str) -> Path:
         """A machine's file, as this machine reaches it."""
         if address not in self._init:
-            self._boot(address)
+            self.boot(address)
         return Path(f"/proc/{self._init[address]}/root{file}")
 
     def wipe(self, address: str) -> None:
@@ -143,13 +149,15 @@ class Machines:
         self._ending.callback(run, "ip", "netns", "delete", name)
         return name
 
-    def _boot(self, address: str) -> None:
+    def boot(self, address: str, release: str = "") -> None:
+        """Start a machine with this Debian release, by default that of this machine."""
+        base = _make_base(release)
         name, network = f"{self._prefix}-{address.replace('.', '-')}", self._connect(address)
         running = self._running[address] = self._ending.enter_context(contextlib.ExitStack())
         groups = running.enter_context(_control_groups(name))
         nspawn = (
             "systemd-nspawn", "--boot", "--quiet", "--console=passive", "--register=no", "--keep-unit",
-            f"--machine={name}", f"--directory={BASE}", "--volatile=overlay", "--resolv-conf=copy-host",
+            f"--machine={name}", f"--directory={base}", "--volatile=overlay", "--resolv-conf=copy-host",
             f"--network-namespace-path=/run/netns/{network}", "--link-journal=no",
             *(f"--bind-ro={file}:/root/{file.name}" for file in self._files),
         )  # fmt: skip

@@ -1,6 +1,6 @@
 """`ansible`: the playbooks of ops/ansible with Debian's ansible-core, on fresh machines (`ops.soak.machines`; as root).
 
-All parts but `upgrade` share a cloud, which the three commands of ansible.md set up; only the Keystones are given. To
+The first four parts share a cloud, which the three commands of ansible.md set up; only the Keystones are given. To
 save machines, the gateways of *ams* are also the peers. The playbooks run with -vvv and --diff, and neither their
 output nor a journal may have a secret.
 
@@ -11,6 +11,8 @@ output nor a journal may have a secret.
 | wipe | the first peer, a gateway of the group and the single one come back; then the registry does, from a backup |
 | grow | a line adds a gateway to a group, and one to a single gateway; under load, the restarts fail no request |
 | upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
+| systems | Debian 12, Debian 13 and the wheel in one cloud; a second run changes nothing; a move from 12 to 13 |
+| day_two | in an upgraded cloud: harmful settings, a replaced peer, lost disks, a restore, and a retired zone |
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ import asyncio
 import contextlib
 import json
 import random
-import re
 import shlex
 import shutil
 import threading
@@ -37,9 +38,10 @@ from ops.dev.guide_pages import blocks_of, commands_of
 from ops.measure.driver import Pace, meanwhile, pace
 from ops.package import deb, release
 from ops.soak import machines, releases
+from ops.soak.control_machine import CONTROL, SECRETS, Control, boot
 from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
-from ops.soak.runs import first_hour
+from ops.soak.runs import ansible_day_two, first_hour
 from ops.soak.runs.first_hour import Reader, failed_starts, keystone_at, openrc
 from ops.soak.runs.upgrade import Kept
 from raftreg.client.client import Client
@@ -47,8 +49,9 @@ from raftreg.config import TlsFiles
 from raftreg.credentials.certificates import api_client_context
 
 DIRECTORY = RUN_DIR / "soak" / "ansible"
-PARTS = ("deploy", "guards", "wipe", "grow", "upgrade")
-CONTROL, LOAD = "10.0.0.9", "10.0.0.10"
+OF_GUIDE = ("deploy", "guards", "wipe", "grow")
+PARTS = (*OF_GUIDE, "upgrade", "systems", "day_two")
+LOAD = "10.0.0.10"
 AMS, FRA = ("10.0.1.1", "10.0.1.2", "10.0.1.3"), "10.0.2.1"
 PEERS_BY_HAND = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 ADDED = {"ams4": "10.0.1.4", "fra2": "10.0.2.2"}
@@ -57,47 +60,6 @@ KEYSTONES = {"ams": "10.0.1.9", "fra": "10.0.2.9"}
 UPLOADS_PER_S = 3.0
 # Every character that YAML, Jinja, a shell or systemd would take for its own.
 AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é"""
-_SECRETS = "/root/raftreg-secrets"
-
-
-class _Control:
-    """The control machine. Methods raise ProcessError."""
-
-    def __init__(self, site: Machines, package: Path, outcome: Outcome) -> None:
-        self.site, self.outcome, self.output = site, outcome, ""
-        shutil.copy(package, site.path(CONTROL, "/root"))
-        self.sh("ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 ANSIBLE_NOCOLOR=1")
-
-    def sh(self, command: str, status: int | None = 0) -> str:
-        output = self.site.sh(CONTROL, command, status=status)
-        self.output += output
-        return output
-
-    def edit(self, old: str, new: str) -> None:
-        inventory = self.site.path(CONTROL, "/root/inventory.yml")
-        if old not in (text := inventory.read_text(encoding="utf-8")):
-            raise ProcessError(f"the inventory lacks {old!r}")
-        inventory.write_text(text.replace(old, new), encoding="utf-8")
-
-    def play(self, name: str, options: str = "", *, fails_with: str = "") -> int:
-        """Run a playbook, and return the number of its changes."""
-        output = self.sh(f"ansible-playbook -i inventory.yml raftreg.cloud.{name} {options}", 2 if fails_with else 0)
-        if fails_with not in output.rpartition("\nTASK [")[2]:
-            raise ProcessError(f"{name} did not fail with {fails_with!r}: {output[-1000:]}")
-        return sum(map(int, re.findall(r" changed=(\d+) ", output.rpartition("PLAY RECAP")[2])))
-
-    def processes(self, *addresses: str) -> list[str]:
-        """What changes when a peer or gateway on one of these machines restarts."""
-        return [self.site.sh(one, "systemctl show -P InvocationID 'raftreg@*' zonegw") for one in addresses]
-
-    def require_secrecy(self, *more: str) -> None:
-        directory = self.site.path(CONTROL, _SECRETS)
-        keys = [re.search(r"PRIVATE KEY-+\n.*\n(.{20})", file.read_text()) for file in directory.rglob("*.[kp]e[ym]")]
-        passwords = [file.read_text() for file in directory.rglob("keystone-password")]
-        secrets = [*more, *passwords, *(key[1] for key in keys if key)]
-        logs = self.output + "".join(self.site.sh(one, "journalctl --no-pager --all") for one in self.site.started)
-        self.outcome.figures |= {"secrets_sought": len(secrets), "logs_mb": round(len(logs) / 1e6, 1)}
-        self.outcome.require(not (found := [one for one in secrets if one in logs]), f"the logs have secrets: {found}")
 
 
 class _Api(ImagesApi):
@@ -118,16 +80,24 @@ async def run(parts: Sequence[str] = PARTS) -> Outcome:
 def _run(parts: Sequence[str]) -> Outcome:
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
-    setup.prepare(setup.OPENSTACK, setup.CLIENTS)
     outcome = Outcome("ansible", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
-    if set(parts) - {"upgrade"}:
+    if set(parts) & set(OF_GUIDE):
         with _fresh_machines(package, outcome) as control, _declared_cloud(control) as cloud:
-            for name in PARTS[:-1]:
+            for name in OF_GUIDE:
                 if name in parts:
                     _timed(outcome, name, getattr(cloud, name))
             control.require_secrecy(keystone.PASSWORD, AWKWARD[:7])
+    if "systems" in parts:
+        with _fresh_machines(package, outcome) as control:
+            _timed(outcome, "systems", lambda: ansible_day_two.systems(control))
+    if not {"upgrade", "day_two"} & set(parts):
+        return outcome
+    old, source = releases.earlier_package(DIRECTORY / "previous", None)
+    if "day_two" in parts:
+        with _fresh_machines(old, outcome) as control:
+            _timed(outcome, "day_two", lambda: ansible_day_two.day_two(control, package))
+            control.require_secrecy()
     if "upgrade" in parts:
-        old, source = releases.earlier_package(DIRECTORY / "previous", None)
         with _fresh_machines(package, outcome) as control, _keystones(control.site, DIRECTORY / "by-hand") as servers:
             _timed(outcome, "by_hand", lambda: _by_hand(control.site, old, source / "docs" / "guide", servers))
             _timed(outcome, "upgrade", lambda: _upgrade(control, servers))
@@ -136,6 +106,7 @@ def _run(parts: Sequence[str]) -> Outcome:
 
 @contextlib.contextmanager
 def _keystones(site: Machines, directory: Path) -> Iterator[dict[str, keystone.Keystone]]:
+    setup.prepare(setup.OPENSTACK, setup.CLIENTS)
     directory.mkdir(exist_ok=True)
     with contextlib.ExitStack() as ending:
         yield {
@@ -151,25 +122,19 @@ def _timed(outcome: Outcome, name: str, part: Callable[[], object]) -> None:
 
 
 @contextlib.contextmanager
-def _fresh_machines(package: Path, outcome: Outcome) -> Iterator[_Control]:
+def _fresh_machines(package: Path, outcome: Outcome) -> Iterator[Control]:
     with contextlib.closing(Machines(DIRECTORY, [])) as site:
         try:
-            yield _Control(site, package, outcome)
+            yield Control(site, package, outcome)
         except ProcessError as error:
             outcome.problems.append(str(error))
         for machine in site.started:
             site.sh(machine, "journalctl --no-pager -u 'raftreg*' -u 'zonegw*' -u haproxy", status=None)
 
 
-def _boot(site: Machines, *addresses: str) -> None:
-    """The playbook's apt can't leave the private network, so it finds its downloads in the cache."""
-    for address in addresses:
-        site.sh(address, "apt-get install -yqq --download-only --no-install-recommends python3 haproxy")
-
-
 @contextlib.contextmanager
 def _load(
-    control: _Control, name: str, url: str, server: keystone.Keystone, peers: Sequence[str], tls: Path
+    control: Control, name: str, url: str, server: keystone.Keystone, peers: Sequence[str], tls: Path
 ) -> Iterator[list[str]]:
     """Upload images in a zone and create some at the registry, without retries. At the end all that were acknowledged
     must be there. Yields a list that then has the failed requests."""
@@ -204,9 +169,9 @@ def _load(
 
 
 @contextlib.contextmanager
-def _declared_cloud(control: _Control) -> Iterator[_Cloud]:
+def _declared_cloud(control: Control) -> Iterator[_Cloud]:
     with _keystones(control.site, DIRECTORY) as servers:
-        _boot(control.site, *AMS, FRA)
+        boot(control.site, *AMS, FRA)
         cloud = _Cloud(control, servers)
         _timed(control.outcome, "three_commands", cloud.set_up)
         yield cloud
@@ -215,7 +180,7 @@ def _declared_cloud(control: _Control) -> Iterator[_Cloud]:
 class _Cloud:
     """The cloud of ansible.md. Methods raise ProcessError."""
 
-    def __init__(self, control: _Control, keystones: dict[str, keystone.Keystone]) -> None:
+    def __init__(self, control: Control, keystones: dict[str, keystone.Keystone]) -> None:
         self._control, self._site, self._keystones = control, control.site, keystones
         self._require = control.outcome.require
         self._image = DIRECTORY / "first.raw"
@@ -244,7 +209,7 @@ class _Cloud:
         command = [
             setup.CLIENTS.command("openstack"),
             "--os-cacert",
-            self._site.path(CONTROL, f"{_SECRETS}/images-ca.pem"),
+            self._site.path(CONTROL, f"{SECRETS}/images-ca.pem"),
         ]
         script = f"{openrc(self._keystones[zone], zone)}; {shlex.join(map(str, [*command, *arguments]))}"
         with self._site.thread(LOAD) as thread:
@@ -260,7 +225,7 @@ class _Cloud:
     def deploy(self) -> None:
         control, site = self._control, self._site
         self._download("fra")
-        site.until(CONTROL, f"raftreg rule list --config {_SECRETS}/registry --json | grep '\"missing\":0'")
+        site.until(CONTROL, f"raftreg rule list --config {SECRETS}/registry --json | grep '\"missing\":0'")
         site.sh(FRA, "find /srv/images -type f -size +1M | grep .")
         before = control.processes(*AMS, FRA)
         changed = control.outcome.figures["second_run_changed"] = control.play("deploy")
@@ -317,12 +282,12 @@ class _Cloud:
         control, site = self._control, self._site
         for machine in (AMS[0], FRA):
             site.wipe(machine)
-            _boot(site, machine)
+            boot(site, machine)
         before = control.processes(*AMS[1:])
         control.play("deploy")
         self._require("zone fra began anew" in control.output, "nothing warns that the single gateway has lost data")
         self._require(control.processes(*AMS[1:]) == before, "a wiped machine has caused restarts of others")
-        control.sh(f"raftreg verify --config {_SECRETS}/registry")
+        control.sh(f"raftreg verify --config {SECRETS}/registry")
         self._download("ams")
         self._download("fra")
 
@@ -332,17 +297,17 @@ class _Cloud:
         control.play("deploy", "--limit raftreg_peers", fails_with="No peer has data")
         site.sh(AMS[1], "raftreg restore /root/registry.backup /var/lib/raftreg/ams2 --yes")
         control.play("deploy")
-        control.sh(f"raftreg image list --name first --config {_SECRETS}/registry --json | grep '\"first\"'")
+        control.sh(f"raftreg image list --name first --config {SECRETS}/registry --json | grep '\"first\"'")
 
     def grow(self) -> None:
         control, site = self._control, self._site
-        _boot(site, *ADDED.values())
+        boot(site, *ADDED.values())
         for name, address in ADDED.items():
             line = f"    {name}: {{ansible_host: {address}, raftreg_zone: {name[:3]}}}\n"
             control.edit("  vars:\n    raftreg_keystone_url", f"{line}  vars:\n    raftreg_keystone_url")
         control.edit("every_s: 3600", "every_s: 7200")
         before = control.processes(*AMS)
-        tls = site.path(CONTROL, f"{_SECRETS}/registry/clients/operator/tls")
+        tls = site.path(CONTROL, f"{SECRETS}/registry/clients/operator/tls")
         with _load(control, "restarts", f"https://{AMS[0]}:9292", self._keystones["ams"], AMS, tls) as failures:
             control.play("deploy")
         self._require(not failures, f"requests failed during the restarts: {failures[:3]}")
@@ -351,7 +316,7 @@ class _Cloud:
         voters = [json.loads(site.sh(one, "zonegw status --json"))["group"]["voters"] for one in ADDED.values()]
         self._require(voters == [4, 2], f"the groups have {voters} voters")
         self._download("fra")
-        control.sh(f"grep -x '{FRA} {ADDED['fra2']}' {_SECRETS}/zones/fra/machines")
+        control.sh(f"grep -x '{FRA} {ADDED['fra2']}' {SECRETS}/zones/fra/machines")
         control.edit("    fra2: ", "    # fra2: ")
         control.play("deploy", "--limit fra1", fails_with="zonegw peer remove fra2")
 
@@ -382,7 +347,7 @@ def _by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keys
     reader.follow(str(pages / "groups.md"), "Add the others")
 
 
-def _upgrade(control: _Control, servers: dict[str, keystone.Keystone]) -> None:
+def _upgrade(control: Control, servers: dict[str, keystone.Keystone]) -> None:
     site, require, peers = control.site, control.outcome.require, PEERS_BY_HAND
 
     def upgraded() -> list[str]:

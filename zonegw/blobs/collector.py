@@ -153,20 +153,24 @@ class Collector:
         }
 
     async def _of_undecided(self, keys: list[str]) -> dict[str, Standing]:
-        """The standings of garbage that no delete has made. An older database lists copies that were finished since."""
+        """The standings of garbage that may be a retained copy. An older database lists copies that were finished
+        since, and copies whose successors were lost since."""
         rows: dict[str, GarbageRow] = {}
         for key in keys:
             with self._quarantine.row("garbage", key.encode()):
-                if (row := self._store.read().row("garbage", key.encode())) and "image" in row and "keys" not in row:
+                row = self._store.read().row("garbage", key.encode())
+                if row and "image" in row and ("keys" not in row or retention.is_revocable(row)):
                     rows[key] = row | {"image": str(UUID(row["image"]))}
         answers = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
         return {key: await self._standing(key, rows[key], answer) for key, answer in zip(rows, answers, strict=True)}
 
     async def _standing(self, key: str, row: GarbageRow, answer: CopyStanding) -> Standing:
+        if "keys" in row and answer["standing"] != "last":
+            return "deleted"
         retained = [at["key"] for at in self._catalogue.retained(self._store.read(), row["image"])]
         if key in retained or (key in answer["keys"] and answer["standing"] != "live"):
             with self._store.transaction() as txn:
-                self._garbage.keep(txn, "garbage", key, row["image"])
+                self._deletions.keep(txn, key, row)
             logger.warning("data %s stay: they are a retained copy of image %s", key, row["image"])
             return "last"
         if "epoch" not in row or row["epoch"] == answer.get("epoch", row["epoch"]):

@@ -21,10 +21,10 @@ from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import prefetched, replicas
 from zonegw.database.quarantine import concerns_record
-from zonegw.database.store import Txn
+from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
-from zonegw.records import CopyStanding, DataOwner, GarbageRow, Image, Location, Standing, TrashRow
+from zonegw.records import CopyRef, CopyStanding, DataOwner, GarbageRow, Image, Location, Standing, TrashRow
 
 logger = logging.getLogger(__name__)
 
@@ -112,13 +112,18 @@ class Deletions:
         """Garbage was removed; `row` is its row in `garbage`."""
         others = (other for other in row.get("keys", ()) if other != key)
         if not any(txn.get("garbage", other.encode()) is not None for other in others):
-            self.confirm(txn, row.get("number"))
+            self.confirm(txn, row.get("number"), row.get("image") if retention.is_revocable(row) else None)
 
-    def confirm(self, txn: Txn, number: int | None) -> None:
+    def keep(self, txn: Txn, key: str, row: GarbageRow) -> None:
+        """The garbage with this row is a retained copy."""
+        self._garbage.keep(txn, "garbage", key, row["image"])
+        self._trash.revoke_removal(txn)
+
+    def confirm(self, txn: Txn, number: int | None, revocable: str | None = None) -> None:
         """Confirm to the registry that this zone holds no data of a deleted image. Without a number the registry has no
         tombstone yet; when it comes, it leads here again."""
         if number is not None:
-            fates.owe_confirmation(txn, number)
+            fates.owe_confirmation(txn, number, revocable)
             txn.after_commit(self._wake.set)
 
     # Background.
@@ -206,8 +211,16 @@ class Deletions:
 
     async def _confirm(self, keys: list[bytes]) -> None:
         await self._store.durable()
-        await self._registry.confirm_deletions([int.from_bytes(key, "big") for key in keys])
+        rows = {int.from_bytes(key, "big"): self._store.read().get("confirmations", key) for key in keys}
+        revocable: list[CopyRef] = [{"uuid": uuid_text(row), "number": number} for number, row in rows.items() if row]
+        answers = await self._registry.standings(revocable) if revocable else []
+        # The store may have these again, and a confirmation would delete their only record.
+        last = {answer["number"] for answer in answers if answer["standing"] == "last"}
+        if numbers := [number for number in rows if number not in last]:
+            await self._registry.confirm_deletions(numbers)
         with self._store.transaction() as txn:
+            if last:
+                self._trash.revoke_removal(txn)
             for key in keys:
                 fates.confirmed(txn, key)
 

@@ -133,9 +133,9 @@ class LastCopies:
             await asyncio.sleep(self._limits.store_probe_keep_s)
 
     def _history(self, read: Txn) -> list[int]:
-        """Changes when the catalogue is read anew, and when a lost session shows that this database was rolled back."""
+        """Changes when the catalogue is read anew, and when a lost session or a revoked removal shows a rollback."""
         session = self._db.queue.session(read)
-        return [self._db.catalogue.present_pass(read), session.ordinal if session else 1]
+        return [self._db.catalogue.present_pass(read), session.ordinal if session else 1, trash.revoked_removals(read)]
 
     def _is_compared(self, read: Txn) -> bool:
         is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._history(read)

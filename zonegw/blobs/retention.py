@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import NamedTuple
 
-from zonegw.records import Standing
+from zonegw.records import GarbageRow, Standing
 
 
 class Reason(Enum):
@@ -58,6 +58,12 @@ GROUNDS: Mapping[Standing, str] = {
 
 OF_OPERATOR = frozenset(Reason) - {Reason.IN_USE, Reason.SHARED}
 """The reasons that an operator on the zone's machine can waive."""
+
+
+def is_revocable(row: GarbageRow) -> bool:
+    """Whether the data are garbage only because they were no last copy. A rollback can make them the last copy again,
+    so each later step of their removal asks the registry once more."""
+    return row.get("ground") in (GROUNDS["superseded"], GROUNDS["given_up"], GROUNDS["unneeded"])
 
 
 def reasons(evidence: Evidence, waived: Collection[Reason] = ()) -> list[Reason]:

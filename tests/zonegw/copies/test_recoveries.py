@@ -8,6 +8,7 @@ from uuid import UUID
 import msgspec
 import pytest
 
+from tests.harness.gateway import until
 from tests.harness.recovery_site import FILES, GroupZone, image_in, recovery_site
 from tests.harness.seeds import SEED
 from tests.zonegw.blobs.test_dedup import quick_and_small  # noqa: F401
@@ -15,6 +16,8 @@ from tests.zonegw.copies.test_replication import BACKUPS
 from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.test_in_gateways import entry
 from tests.zonegw.test_zones_that_end import retire
+from zonegw.blobs.collector import Collector
+from zonegw.blobs.deletions import Deletions
 from zonegw.copies import replicator
 from zonegw.servers import backups, plan
 from zonegw.servers.work import Outcome
@@ -454,3 +457,31 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
 async def test_a_sequence_that_has_lost_backups_keeps_them(tmp_path, keep_s, steps):
     async with recovery_site(tmp_path) as site:
         await Nights(site, keep_s, random.Random(0)).run(steps.split())
+
+
+@pytest.mark.parametrize(
+    ("table", "part", "method"),
+    [("graves", Deletions, "review"), ("garbage", Collector, "_remove"), ("confirmations", Deletions, "_confirm")],
+)
+async def test_a_removal_in_an_old_database_spares_a_copy_that_is_the_last_again(
+    tmp_path, monkeypatch, table, part, method
+):
+    """The snapshot has the first night's copies in `table`, on their way out."""
+    saved, step = asyncio.Event(), getattr(part, method)
+
+    async def delayed(*arguments):
+        await saved.wait()
+        await step(*arguments)
+
+    class Delaying(Nights):
+        async def snapshot_during_removal(self):
+            await self.good_night()
+            await until(lambda: self.ams.role.store.committed().count(table) == len(SERVERS), "the removal")
+            self.save_databases()
+            saved.set()
+            await self.good_night()
+
+    monkeypatch.setattr(part, method, delayed)
+    async with recovery_site(tmp_path) as site:
+        steps = ["snapshot_during_removal", "lose_fra", "roll_back_machine", "roll_back_ams"]
+        await Delaying(site, 0, random.Random(0)).run(steps)

@@ -15,9 +15,10 @@ def forget_unseen(txn: Txn, uuid: str) -> None:
     txn.delete("unseen", UUID(uuid).bytes)
 
 
-def owe_confirmation(txn: Txn, number: int) -> None:
-    """The data of the deleted image with this number are gone, which the registry has yet to learn."""
-    txn.put("confirmations", u64(number), b"")
+def owe_confirmation(txn: Txn, number: int, revocable: str | None = None) -> None:
+    """The data of the deleted image with this number are gone, which the registry has yet to learn. `revocable` is the
+    image's UUID if they were removed only because they were no last copy."""
+    txn.put("confirmations", u64(number), UUID(revocable).bytes if revocable else b"")
 
 
 def confirmed(txn: Txn, row_key: bytes) -> None:

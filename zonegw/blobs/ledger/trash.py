@@ -18,6 +18,7 @@ from zonegw.records import Image, Location, Standing, TrashRow
 HOUR_MS = 3_600_000
 _NEVER_MS = 1 << 53  # when a last copy is due
 _LOST_ZONES = b"kept.lost_zones"
+_REVOKED = b"kept.revoked"
 
 
 class Kept(NamedTuple):
@@ -91,6 +92,11 @@ class Trash:
             if is_last(new):
                 txn.after_commit(self._on_last_copy)
         return new
+
+    def revoke_removal(self, txn: Txn) -> None:
+        """A copy that has left the trash is a last copy again. `zonegw.blobs.last_copies` gets its record back."""
+        txn.put_row("meta", _REVOKED, revoked_removals(txn) + 1)
+        txn.after_commit(self._on_last_copy)
 
     def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:
         """The delay is over, but something else retains the data: review them again then."""
@@ -179,6 +185,10 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
         "locations": trashed["locations"],
         "visibility": "shared" if image["visibility"] == "shared" else "private",
     }
+
+
+def revoked_removals(txn: Txn) -> int:
+    return txn.row("meta", _REVOKED) or 0
 
 
 def lost_zones(txn: Txn) -> list[str]:

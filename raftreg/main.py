@@ -22,6 +22,7 @@ from raftreg.api.context import Context
 from raftreg.api.drain import drain
 from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_servers, of_status
 from raftreg.api.status import Status
+from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
@@ -163,6 +164,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     def status() -> dict[str, Any]:
         found = _status(peer, backups, ids, failed, levels)
         found["errors"] += archive.errors() + archiver.errors()
+        found["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, found["backup"])
         return {**found, "archive": archive.status()}
 
     metrics.at_scrape(lambda: of_status(status()))

@@ -86,6 +86,9 @@ def of_status(status: Document) -> Iterator[Metric]:
     yield from _of_clocks(status["clock"])
     yield from _of_integrity(status["integrity"])
     yield from _of_backups(status["backup"])
+    age_s = status["backup_age_s"]
+    text = "Age of this peer's newest backup, scheduled or by `raftreg backup create`; +Inf: none."
+    yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
     yield from _of_archive(status["archive"])
     yield from of_ids(status["ids"])
 

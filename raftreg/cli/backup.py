@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import argparse
 import datetime
+import sys
 import time
 from pathlib import Path
 
 from raftreg import config
 from raftreg.backup import create as backup
+from raftreg.backup import newest
 from raftreg.backup.create import Label
 from raftreg.backup.folder import files_beside, folder_name
 from raftreg.cli.connection import (
@@ -55,8 +57,13 @@ def add(commands: Commands) -> None:
 
 
 def _create(arguments: argparse.Namespace) -> int:
+    settings = config.load(config_path(arguments))
     with bar(f"backup to {arguments.file}") as progress:
-        label = backup.create(config.load(config_path(arguments)), arguments.file, progress=progress)
+        label = backup.create(settings, arguments.file, progress=progress)
+    try:
+        newest.note(settings.data_dir, label.cluster_id, label.created_us)
+    except OSError as error:
+        print(f"raftreg: warning: `raftreg status` won't know of this backup: {error}", file=sys.stderr)
     return print_result(arguments, vars(label), f"{arguments.file} has {described(label)}")
 
 

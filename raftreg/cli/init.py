@@ -15,6 +15,7 @@ _EXAMPLES = """\
   raftreg init /srv/registry --peer a=10.0.0.1:9590,10.0.0.1:9591 --peer b=10.0.0.2:9590,10.0.0.2:9591 \\
       --peer c=10.0.0.3:9590,10.0.0.3:9591 --observer ams=192.0.2.7:9591 --gateway ams-1=ams --client backup
 """
+_NO_SCHEDULE = "no backups are scheduled: set [backup] in each raftreg.toml (docs/guide/backup.md)"
 
 
 def add(commands: Commands) -> None:
@@ -61,6 +62,7 @@ def _init(arguments: argparse.Namespace) -> int:
         print(f"  start {peer.name} with: raftreg serve {arguments.directory / peer.name}")
     for observer in observers:
         print(f"  start {observer.name} with: raftreg serve --observer {arguments.directory / observer.name}")
+    print(f"  {_NO_SCHEDULE}")
     print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE
@@ -78,5 +80,6 @@ def _declare(directory: Path, plan: Plan) -> int:
     init.initialise(directory, plan, offline=True)
     print(f"created certificates and configurations in {directory}, for {', '.join(peer.name for peer in plan.peers)}")
     print(f"  give each peer its directory, and start all of them with: raftreg serve {directory}/NAME")
+    print(f"  {_NO_SCHEDULE}")
     print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

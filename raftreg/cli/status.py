@@ -10,6 +10,7 @@ from typing import Any
 from rich.table import Table
 
 from raftreg import config, errors
+from raftreg.backup import newest
 from raftreg.cli import level
 from raftreg.cli.away import Away, away_lines, away_of
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, moment, print_json
@@ -26,6 +27,10 @@ _COLUMNS = (
     "errors",
 )  # fmt: skip
 _ZONES_WAIT_S = 10.0
+_NO_BACKUP = (
+    f"the voters have recorded no backup of the registry in the last {newest.RECENT_DAYS} days: set [backup] in "
+    "raftreg.toml, or run `raftreg backup create` (docs/guide/backup.md)"
+)
 _ROLE_STYLES = {
     "leader": "bold green",
     "follower": "green",
@@ -49,13 +54,17 @@ def add(commands: Commands) -> None:
 
 def _status(arguments: argparse.Namespace) -> int:
     answers, away = ask(arguments, _of_cloud)
+    has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
+        of_all = {"zones_away": away, "recent_backup": has_backup}
         # Programs take each key of the document for a peer.
-        print_json({url: one.to_wire() if _failed(one) else one | {"zones_away": away} for url, one in answers.items()})
+        print_json({url: one.to_wire() if _failed(one) else one | of_all for url, one in answers.items()})
     else:
         print_table(_table(answers))
         for line in filter(None, [numbers_left(answers), _clocks(answers), *_forecasts(answers), *_problems(answers)]):
             print(line)
+        if has_backup is False:
+            print(_NO_BACKUP)
         for line in ["it is unknown which zones are away"] if away is None else away_lines(away):
             print(line)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
@@ -174,7 +183,7 @@ def _problems(answers: dict[str, Any]) -> list[str]:
 
 
 def _last_backup(backup: dict[str, Any] | None) -> str:
-    """Return the time of a peer's last scheduled backup. Those of `raftreg backup create` are not known to a peer."""
+    """Return the time of a peer's last scheduled backup."""
     if backup is None:
         return "no schedule"
     return "none yet" if backup["last"] is None else moment(backup["last"]["created_us"])

@@ -6,6 +6,7 @@ import asyncio
 import time
 
 from raftreg import errors
+from raftreg.backup import newest
 from raftreg.client.client import Client
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document
@@ -32,7 +33,7 @@ class Overview:
         await self._registry.close()
 
     async def document(self) -> Document:
-        """Return {"leader", "peers": [peer...], "activity"}. Raises Unavailable if no peer answers.
+        """Return {"leader", "peers": [peer...], "activity", "recent_backup"}. Raises Unavailable if no peer answers.
 
         `activity` is that of the leader, or of the peer with the latest state; None if that has just failed.
         """
@@ -64,6 +65,7 @@ class Overview:
             "leader": best["name"] if leads else best["leader"],
             "peers": _peers(best, {status["name"]: status for status in statuses.values()}, why),
             "activity": await self._activity(url),
+            "recent_backup": newest.has_recent(statuses.values()),
         }
 
     async def _activity(self, url: str) -> Document | None:

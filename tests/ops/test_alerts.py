@@ -79,6 +79,8 @@ ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_durati
 IMAGES = "GET /registry/v1/images"
 RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
 DEGRADED = 'zonegw_state{state="degraded"}'
+CATCHING_UP = 'zonegw_state{state="catching-up"}'
+NO_BACKUP = "a up 1; a raftreg_backup_age_seconds Inf"
 SCRUB_NEEDED, SCRUB_RATE = "zonegw_data_scrub_needed_bytes_per_second", "zonegw_data_scrub_bytes_per_second"
 # Of an alert whose summary names its value.
 VALUE, VALUE_TEMPLATE = 160_000_000, '{{ $value | printf "%.0f" }}'
@@ -119,6 +121,10 @@ CASES: list[tuple[str, Case]] = [
     ("RegistryRequestsSlow", Case(
         A, [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 15)}"],
         [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 5)}", durations("a", DURATIONS, IMAGES, 500)],
+    )),
+    ("RegistryNoBackup", Case(
+        REGISTRY, [f"{NO_BACKUP}; b up 1; b raftreg_backup_age_seconds {age}" for age in ("Inf", 9 * DAY_S)],
+        [f"{NO_BACKUP}; b up {rest}" for rest in ("0", "1", f"1; b raftreg_backup_age_seconds {7 * DAY_S}")],
     )),
     ("RegistryBackupFailing", Case(A, ["a raftreg_backup_failing 1"], ["a raftreg_backup_failing 1>0@20"])),
     ("RegistryArchiveMissing", Case(
@@ -184,6 +190,10 @@ CASES: list[tuple[str, Case]] = [
         [f'{LEADER}; a raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],
     )),
     ("ZoneDegraded", Case(AMS, [f"g {DEGRADED} 1"], [f'g {DEGRADED} 0; g zonegw_state{{state="catching-up"}} 1'])),
+    ("ZoneDegraded", Case(
+        AMS, [f'g {CATCHING_UP} 1; g zonegw_error{{part="{part}"}} 1' for part in ("feed", "drain")],
+        [f'g {CATCHING_UP} 1; g zonegw_error{{part="data"}} 1', f'g {CATCHING_UP} 0; g zonegw_error{{part="feed"}} 1'],
+    )),
     ("ZoneDegraded", Case(
         FRA, [f"x {DEGRADED} 1; y {DEGRADED} 1; x zonegw_group_leads 1>0@3; y zonegw_group_leads 0>1@3"],
         [f"x {DEGRADED} 0; y {DEGRADED} 1; x zonegw_group_leads 1; y zonegw_group_leads 0"],

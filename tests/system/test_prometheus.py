@@ -49,6 +49,11 @@ class Prometheus:
         """The series that a graph of the query has."""
         return list(self.ask("query_range", query=query, start=self._began, end=time.time(), step=1)["result"])
 
+    def panel(self, title: str) -> list[str]:
+        """The present values of a dashboard's panel."""
+        (query,) = queries_of_dashboards(title)
+        return [series["value"][1] for series in self.ask("query", query=query)["result"]]
+
     def alerts(self, *states: str) -> set[tuple[str, str]]:
         """Name and zone of the alerts in these states."""
         found = [alert["labels"] for alert in self.ask("alerts")["alerts"] if alert["state"] in states]
@@ -102,9 +107,10 @@ def download(guide: Guide, path: str) -> str:
     return guide.sh(f'curl -s -o /dev/null -w "%{{http_code}}" -H "X-Auth-Token: $TOKEN" {FRA}:9292{path}', on=FRA)
 
 
-def queries_of_dashboards() -> list[str]:
+def queries_of_dashboards(title: str | None = None) -> list[str]:
     """With Grafana's variables filled in."""
     panels = [panel for dashboard in DASHBOARDS.values() for panel in dashboard["panels"]]
+    panels = [panel for panel in panels if title in (None, panel["title"])]
     queries = [target["expr"] for panel in panels for target in panel.get("targets", ())]
     return [query.replace("$__rate_interval", f"{5 * SCRAPE_S}s").replace("$zone", "(ams|fra)") for query in queries]
 
@@ -127,7 +133,11 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         upload(guide, "covered", image_type="backup", instance_uuid="db-1", tags=["gold"])
         guide.until("raftreg server list")
         add_witness(guide)
+        assert wait_until(lambda: ("RegistryNoBackup", "") in prometheus.alerts("firing"), START_MAX_S, 0.3)
+        assert prometheus.panel("Registry backup") == ["1"]
+        guide.sh("raftreg backup create /var/backups/by-hand --config /var/lib/raftreg/a")
         prometheus.until_all_is_well()
+        assert prometheus.panel("Registry backup") == prometheus.panel("Zones degraded") == ["0"]
         assert download(guide, upload(guide, "first")) == "200"
         unfetched = upload(guide, "second")
 
@@ -141,6 +151,7 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         began = time.monotonic()
         for machine, name in (("10.0.0.2", "b"), ("10.0.0.3", "c")):
             guide.processes.pop((machine, f"raftreg@{name}")).kill()
+            guide.sh(f"cp /var/lib/raftreg/{name}/store/data.mdb /var/backups/old.mdb", on=machine)
         expected = {("RegistryNoQuorum", ""), ("ZoneDegraded", "ams"), ("ZoneDegraded", "fra")}
         assert wait_until(lambda: expected <= prometheus.alerts("firing"), START_MAX_S, 0.3), prometheus.ask("alerts")
         fired = time.monotonic()
@@ -174,3 +185,17 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
 
         assert wait_until(all_have_data, START_MAX_S, 0.3), without_data
         print(f"{len(queries_of_dashboards())} queries of dashboards have data; {len(used)} metrics are used")
+
+        upload(guide, "third")
+        for number, name in enumerate("abc", 1):
+            guide.processes.pop((f"10.0.0.{number}", f"raftreg@{name}")).kill()
+        for machine, name in (("10.0.0.2", "b"), ("10.0.0.3", "c")):
+            guide.sh(f"cp /var/backups/old.mdb /var/lib/raftreg/{name}/store/data.mdb", on=machine)
+            guide.sh(f"systemctl start raftreg@{name}", on=machine)
+
+        def both_refuse_the_registry() -> bool:
+            linked = prometheus.ask("query", query='min_over_time(zonegw_state{state="catching-up"}[8s]) == 1')
+            firing = {zone for alert, zone in prometheus.alerts("firing") if alert == "ZoneDegraded"}
+            return len(linked["result"]) == len(firing) == 2 and prometheus.panel("Zones degraded") == ["2"]
+
+        assert wait_until(both_refuse_the_registry, START_MAX_S, 0.3), prometheus.ask("alerts")

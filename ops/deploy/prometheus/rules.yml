@@ -95,6 +95,15 @@ groups:
           summary: "More than 1% of the requests to peer {{ $labels.instance }} take over a second."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registryrequestsslow
 
+      # A peer that is down, or of an earlier release, may have backups.
+      - alert: RegistryNoBackup
+        expr: count by (job) (raftreg_backup_age_seconds > 8 * 86400) == count by (job) (up{job="raftreg"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "No peer has recorded a backup of the registry in the last 8 days."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrynobackup
+
       - alert: RegistryBackupFailing
         expr: raftreg_backup_failing == 1
         for: 30m
@@ -224,13 +233,16 @@ groups:
           summary: "The registry gets no heartbeat from zone {{ $labels.zone }}."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zoneaway
 
-      # In a group, only the leader talks to the registry.
+      # In a group, only the leader talks to the registry. A zone that refuses the registry stays catching-up.
       - alert: ZoneDegraded
-        expr: max by (zone) (zonegw_state{state="degraded"} == 1 unless on (job, instance) zonegw_group_leads == 0)
+        expr: |
+          max by (zone) ((zonegw_state{state="degraded"} == 1
+              or zonegw_state{state="catching-up"} == 1 and on (job, instance) zonegw_error{part=~"drain|feed"} == 1)
+            unless on (job, instance) zonegw_group_leads == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Zone {{ $labels.zone }} can't reach the registry and queues its writes."
+          summary: "Zone {{ $labels.zone }} can't exchange changes with the registry."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonedegraded
 
       - alert: ZoneCatalogueStale

@@ -160,9 +160,7 @@ def _observer(site: Machines) -> None:
 
 def _scheduled_backup(site: Machines) -> None:
     """It is made by a second process, inside the sandbox."""
-    table = r'[backup]\ndirectory = "/var/backups/raftreg"\nevery_s = 60\n'
-    site.sh("10.0.0.2", f"printf '{table}' >>/var/lib/raftreg/b/raftreg.toml; systemctl restart raftreg@b")
-    site.until("10.0.0.2", "ls /var/backups/raftreg/*.backup")
+    site.until("10.0.0.2", "ls /var/backups/raftreg/*-b-*.backup")
 
 
 def _restarts(site: Machines) -> None:

@@ -12,12 +12,13 @@ export const signInHelp = "Open the address that `raftreg console` has printed, 
 
 /** Search terms NAME:VALUE, and their parameters. */
 export const filters = { owner: "owner", tag: "tag", status: "status", zone: "data_zone", lost: "lost" };
+const NO_BACKUP = { label: "Registry backup", value: "none", note: "in the last 8 days", tone: "warn" };
 
 let last = null;
 
 /** The board: see board.js. */
 export async function overview() {
-  const { leader, peers, activity } = await ask(`${API}/overview`);
+  const { leader, peers, activity, recent_backup: hasBackup } = await ask(`${API}/overview`);
   const peerCards = peers.map((peer) => peerCard(peer, leader));
   const zoneCards = activity?.zones.map(zoneCard) ?? [];
   const { rules = {}, applying } = activity?.replication ?? {};
@@ -67,6 +68,7 @@ export async function overview() {
       },
       { label: "Images", value: count(activity?.images), note: activity && `revision ${count(activity.revision)}` },
       { label: "Changes per second", value: count(activity && Math.round(rate)), trend: rate ?? 0 },
+      ...(hasBackup === false ? [NO_BACKUP] : []),
     ],
     groups: [
       { title: "Peers", cards: peerCards },

@@ -439,6 +439,7 @@ async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
     assert "none yet" in status.row_of(said)
     values = await metrics()
     assert (values["failing"], values['failures_total{reason="no_room"}']) == (1, 1)
+    assert values["age_seconds"] == math.inf
     assert math.isnan(values["last_success_timestamp_seconds"])
 
     said = await restarted(scheduled(plain, tmp_path / "saved", every_s=3600.0), lambda shown: shown["last"])
@@ -449,6 +450,7 @@ async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
     label, _ = backup.verify(file)
     assert (str(file), label.created_us, label.cluster_id) == (last["file"], last["created_us"], cluster.cluster_id)
     assert values["last_success_timestamp_seconds"] == pytest.approx(label.created_us / 1e6)
+    assert said["backup_age_s"] <= values["age_seconds"] < math.inf
     assert (values["last_size_bytes"], values["failing"]) == (file.stat().st_size, 0)
     assert values["last_duration_seconds"] == pytest.approx(last["seconds"])
 

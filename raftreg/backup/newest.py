@@ -1,0 +1,49 @@
+"""The newest backup of a peer, and whether the registry has a recent one.
+
+`raftreg backup create` runs in another process, often from cron. So it leaves a note in the peer's directory.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+# Weekly backups suffice. The alert RegistryNoBackup, the dashboard and the console have this number too.
+RECENT_DAYS = 8
+_NOTE = "last-backup"
+
+
+def note(data_dir: Path, cluster_id: str, created_us: int) -> None:
+    """The peer can read the note even if root has written it. Raises OSError."""
+    with tempfile.NamedTemporaryFile("w", dir=data_dir, prefix=f".{_NOTE}.", delete=False) as file:
+        os.fchmod(file.fileno(), 0o644)
+        file.write(f"{cluster_id} {created_us}\n")
+    Path(file.name).replace(data_dir / _NOTE)
+
+
+def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -> float | None:
+    """Of the newest backup, scheduled or not; None if none is known. `schedule` is `BackupKeeper.status`."""
+    times_us: list[int] = [schedule["last"]["created_us"]] if schedule and schedule["last"] else []
+    with suppress(OSError, ValueError):
+        noted_cluster, created_us = (data_dir / _NOTE).read_text(encoding="ascii").split()
+        if noted_cluster == cluster_id:
+            times_us.append(int(created_us))
+    return max(0.0, time.time() - max(times_us) / 1e6) if times_us else None
+
+
+def has_recent(statuses: Iterable[Mapping[str, Any]]) -> bool | None:
+    """Whether one of the peers with these statuses has a recent backup; None if a voter is missing or can't tell."""
+    voters, without = set[str](), set[str]()
+    for status in statuses:
+        if (age := status.get("backup_age_s")) is not None and age <= RECENT_DAYS * 86_400:
+            return True
+        voters.update(status["voters"]["names"])
+        is_starting = (schedule := status["backup"]) and not (schedule["last"] or schedule["trouble"])
+        if "backup_age_s" in status and not is_starting:
+            without.add(status["name"])
+    return False if voters and voters <= without else None

@@ -147,6 +147,7 @@ def _base_images(counted: BaseImages | None) -> Document | None:
         "time": counted.time_us, "images": len(images), "complete": sum(image["complete"] for image in images),
         "left_out": report["left_out"], "equal_names": sum(image["equal_name"] for image in images),
         "zones_lacking": len(report["lacking"]), "zones_owing": len(report["owed"]),
+        "unreachable": report["unreachable"],
         "is_failing": any(image["lacking"].keys() & {"failed", "no_space", "unreachable"} for image in images),
         "worst": [image for image in images if image["equal_name"] or not image["complete"]][:BASE_IMAGES_MAX],
     }  # fmt: skip

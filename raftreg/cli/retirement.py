@@ -45,6 +45,7 @@ class Report(TypedDict):
     `rules` says by name what becomes of a rule. `listed`: some images have this zone among those that list them.
     `unregistered` counts, by zone, the images that it holds and the registry lacks; None: not known yet.
     `held_by` has, by UUID of a `lost` base image, the first other zones that report holding it; None below level 6.
+    `unreachable` are those of them that count by their last report.
     """
 
     zone: str
@@ -60,6 +61,7 @@ class Report(TypedDict):
     listed: bool
     unregistered: dict[str, int | None]
     held_by: dict[str, list[str]] | None
+    unreachable: list[str]
 
 
 def add(verbs: Commands) -> None:
@@ -87,7 +89,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     report: Report = {
         "zone": name, "new_home": new_home, "dry_run": arguments.dry_run, "was_live": zone["live"], "rehomed": 0,
         "copies_removed": 0, "lost": [], "servers": None, "exposed": 0, "rules": {}, "listed": False,
-        "unregistered": {}, "held_by": None,
+        "unregistered": {}, "held_by": None, "unreachable": [],
     }  # fmt: skip
     with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
         zones, rules = await client.zones(), (await client.rules())["rules"]
@@ -106,7 +108,9 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
             report["unregistered"] = await unregistered.awaited(client, name)
     parts = await _fill(client, report)
     with suppress(errors.LevelNotInForce, errors.NotFound):
-        report["held_by"] = await _holders(client, report)
+        report["held_by"] = held_by = await _holders(client, report)
+        holders = {holder for names in held_by.values() for holder in names}
+        report["unreachable"] = [other for other in sorted(holders) if not (await client.zone(other))["live"]]
     with suppress(errors.LevelNotInForce, errors.NotFound), bar("reading the servers"):
         report["servers"] = (await collect(client, None, zones=[name]))["servers"]
     if not arguments.dry_run:
@@ -172,6 +176,8 @@ def _print(report: Report) -> None:
             print("A zone that has pinned or prefetched one of them registers it as a copy after the retirement.")
             for uuid, zones in report["held_by"].items():
                 print(f"zones that report holding {uuid} include {', '.join(zones)}")
+        if report["unreachable"]:
+            print(f"Unreachable, and counted as they last reported: {', '.join(report['unreachable'])}.")
     if report["listed"]:
         print(f"Other zones list backups that they hold. For the rest, run `raftreg image globalize --zone {zone}`.")
     _print_servers(report)

@@ -23,4 +23,7 @@ async def test_a_rollout_and_equal_names_show_and_names_stay_text(cloud):
     await expect(section).to_contain_text("predecessor in")
     await expect(section.get_by_text("equal name")).to_have_count(2)
     await expect(section.locator("h3 bdi *")).to_have_count(0)
+    await cloud.lease_ends("fra")
+    await expect(section).to_contain_text("as they last reported: fra.")
+    await expect(cloud.page.locator(".tile", has_text="Registry backup")).to_contain_text("none")
     await cloud.looks_well("base-images")

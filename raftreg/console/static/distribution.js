@@ -11,7 +11,7 @@ export function baseImageCards(sums, isCurrent) {
 }
 
 function sumsCard(sums, isCurrent) {
-  const { complete, left_out: leftOut, equal_names: equal, zones_owing: owing } = sums;
+  const { complete, left_out: leftOut, equal_names: equal, zones_owing: owing, unreachable } = sums;
   const images = sums.images + leftOut;
   let [badge, tone] = ["complete", "good"];
   if (complete < images) [badge, tone] = ["incomplete", sums.is_failing ? "warn" : "lead"];
@@ -25,7 +25,11 @@ function sumsCard(sums, isCurrent) {
       ["Counted", moment(sums.time / 1000)],
     ],
     bars: [bar("Complete", complete, images, tone)],
-    note: `${leftOut ? `The oldest ${count(leftOut)} are not checked. ` : ""}List them: raftreg image distribution`,
+    note: [
+      unreachable?.count && `Unreachable, and counted as they last reported: ${listed(unreachable)}.`,
+      leftOut && `The oldest ${count(leftOut)} are not checked.`,
+      "List the images: raftreg image distribution",
+    ].filter(Boolean).join(" "),
     problems: [
       owing > 0 && [tone, `Base images are missing in ${counted(owing, "zone")}`, "base_images"],
       equal > 0 && ["warn", `${count(equal)} base images have equal names`, "equal_names"],

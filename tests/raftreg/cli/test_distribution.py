@@ -96,6 +96,8 @@ async def test_a_retirement_names_the_zones_that_hold_an_image_without_a_locatio
     image = await publish(client, "debian")
     await client.report_holdings("fra", holding(1))
     assert f"{image['uuid']} include fra\n" in (await run(cluster, "zone retire ams --new-home fra --dry-run")).out
+    await cluster.peers["a"].proposer.propose([{"op": "set_zone_lease", "actor": {}, "zone": "fra", "live": False}])
+    assert "as they last reported: fra." in (await run(cluster, "zone retire ams --new-home fra --dry-run")).out
 
 
 async def test_unchanged_holdings_cost_no_log_entry(cloud):

@@ -7,10 +7,10 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from ops.package.deb import DEPLOY
+from chaos.checkout import ROOT
 from ops.package.release import BuildError, Skipped, run
 
-CONTAINERFILE = DEPLOY / "container" / "Containerfile"
+CONTAINERFILE = ROOT / "ops/deploy/container/Containerfile"
 _BUILDERS = ("docker", "podman", "buildah")
 
 
@@ -25,16 +25,23 @@ def build(package: Path, base: str | None = None) -> Path:
     system = platform.freedesktop_os_release()
     base = base or f"{system['ID']}:{system.get('VERSION_CODENAME', 'latest')}"
     _must_have(builder, base)
-    name, archive = f"raftreg:{package.stem.split('_')[1]}", package.with_suffix(".image.tar")
+    names, archive = names_of(package), package.with_suffix(".image.tar")
     with tempfile.TemporaryDirectory(prefix="raftreg-image-") as context:
         shutil.copy(package, Path(context, "raftreg.deb"))
-        run(builder, "build", "--file", CONTAINERFILE, "--build-arg", f"BASE={base}", "--tag", name, context)
+        tags = [f"--tag={name}" for name in names]
+        run(builder, "build", "--file", CONTAINERFILE, "--build-arg", f"BASE={base}", *tags, context)
     archive.unlink(missing_ok=True)
     if builder == "buildah":
-        run(builder, "push", name, f"docker-archive:{archive}:{name}")
+        run(builder, "push", names[0], f"docker-archive:{archive}:{names[0]}")  # it can write only one name
     else:
-        run(builder, "save", "--output", archive, name)
+        run(builder, "save", "--output", archive, *names)
     return archive
+
+
+def names_of(package: Path) -> tuple[str, str]:
+    """The names of a package's image: raftreg:VERSION, which the Helm chart asks for, and raftreg:VERSION-BUILD."""
+    version = run("dpkg-deb", "--field", package, "Version").strip().partition("+")[0]
+    return f"raftreg:{version.rpartition('-')[0]}", f"raftreg:{version}"
 
 
 def _works(builder: str) -> bool:

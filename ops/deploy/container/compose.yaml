@@ -1,13 +1,16 @@
 # A whole cloud on one machine, for a trial: three peers, the zones ams and fra, Prometheus and Grafana.
 #
-#   make package && docker load -i dist/raftreg_*.image.tar     prints the name of the image
+#   make package && docker load -i dist/raftreg_*.image.tar     # prints the names of the image
+#   cd ops/deploy/container
 #   export RAFTREG_IMAGE=raftreg:VERSION GRAFANA_PASSWORD=...
-#   docker compose -f ops/deploy/container/compose.yaml up --detach
-#   docker compose -f ops/deploy/container/compose.yaml exec ams zonegw token create --user alice --project demo
-#   docker compose -f ops/deploy/container/compose.yaml run --rm operator raftreg status
+#   docker compose up --detach
+#   docker compose exec ams zonegw token create --user alice --project demo
+#   docker compose run --rm operator raftreg status
 #
 # The Images API of ams is at http://127.0.0.1:9292 and that of fra at :9392; each zone has its own tokens. Prometheus
 # is at :9090, Grafana at :3000 with the user admin. `down` keeps all data, `down --volumes` deletes them.
+# The peers make hourly backups of the registry in the volume `backups`. It is on the same disk as their data.
+# Podman does not restart a peer or gateway, also after a crash, because `operator` has ended: use `stop` and `start`.
 name: raftreg
 
 x-server: &server
@@ -26,7 +29,12 @@ x-peer: &peer
 x-gateway: &gateway
   <<: *server
   user: zonegw
-  command: [zonegw, serve]
+  # A changed configuration must pass the check: a gateway would start without the data of a mistyped store.
+  working_dir: /etc/zonegw
+  command:
+    - sh
+    - -ec
+    - cmp -s zonegw.toml checked.toml || { zonegw config check; cp zonegw.toml checked.toml; }; exec zonegw serve
   stop_grace_period: 2m
   depends_on: {operator: {condition: service_completed_successfully}}
   healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9294/readyz"], interval: 5s, start_period: 60s}
@@ -47,9 +55,9 @@ services:
       - ams-config:/srv/ams
       - fra-config:/srv/fra
 
-  a: {<<: *peer, volumes: ["peer-a:/var/lib/raftreg"]}
-  b: {<<: *peer, volumes: ["peer-b:/var/lib/raftreg"]}
-  c: {<<: *peer, volumes: ["peer-c:/var/lib/raftreg"]}
+  a: {<<: *peer, volumes: ["peer-a:/var/lib/raftreg", "backups:/var/backups/raftreg"]}
+  b: {<<: *peer, volumes: ["peer-b:/var/lib/raftreg", "backups:/var/backups/raftreg"]}
+  c: {<<: *peer, volumes: ["peer-c:/var/lib/raftreg", "backups:/var/backups/raftreg"]}
 
   ams:
     <<: *gateway
@@ -86,6 +94,7 @@ volumes:
   peer-a:
   peer-b:
   peer-c:
+  backups:
   ams-config:
   ams-data:
   fra-config:

@@ -10,6 +10,7 @@ for peer in a b c; do
     {
         sed "s/^listen = \"$peer:/listen = \"0.0.0.0:/" /etc/raftreg/$peer/raftreg.toml
         printf '[monitoring]\nlisten = "0.0.0.0:9592"\n'
+        printf '[backup]\ndirectory = "/var/backups/raftreg"\nevery_s = 3600\nkeep = 1\nkeep_daily = 3\n'
     } >/srv/$peer/raftreg.toml
     chown -R raftreg: /srv/$peer
 done
@@ -33,5 +34,6 @@ registry = { endpoints = ["https://a:9591", "https://b:9591", "https://c:9591"] 
 tls = { ca = "tls/ca.pem", cert = "tls/cert.pem", key = "tls/key.pem" }
 auth = { methods = ["tokens"], tokens_file = "tokens.json" }
 EOF
+    cp /srv/$zone/zonegw.toml /srv/$zone/checked.toml
     chown -R zonegw: /srv/$zone
 done

@@ -33,6 +33,7 @@ registry:
   # What differs between these Services: empty, or one entry for each peer.
   peerServices: []
   # Further keys of raftreg.toml, such as `log: {format: json}`. `raftreg config keys` describes them.
+  # Without `backup.directory`, each peer makes hourly backups on its own volume; `backup: {every_s: 0}` stops that.
   settings: {}
   # These go into the pods as they are.
   resources:

@@ -12,6 +12,14 @@
 {{- $_ := set $api . (printf "https://%s.%s:9591" . (include "raftreg.domain" $set)) }}
 {{- end }}
 
+{{- /* Not in values.yaml, where this short retention would also apply to a directory of the user's. */}}
+{{- $settings := deepCopy $values.settings }}
+{{- $backup := $settings.backup | default dict }}
+{{- if not $backup.directory }}
+{{- $default := dict "directory" "/var/lib/raftreg/backups" "every_s" 3600 "keep" 1 "keep_daily" 3 }}
+{{- $_ := set $settings "backup" (mergeOverwrite $default (omit $backup "directory")) }}
+{{- end }}
+
 {{- $files := dict }}
 {{- $certificates := list }}
 {{- $keys := list }}
@@ -24,7 +32,7 @@
   "api" (dict "listen" (print $any ":9591") "peers" $api)
   "monitoring" (dict "listen" (print $any ":9592"))
   "tls" (dict "ca" (print $tls "/ca.pem") "cert" (print $tls "/cert.pem") "key" "/etc/raftreg/key.pem") }}
-{{- $text := include "raftreg.configuration" (dict "part" "registry" "own" $own "settings" $values.settings) }}
+{{- $text := include "raftreg.configuration" (dict "part" "registry" "own" $own "settings" $settings) }}
 {{- $_ := set $files (print $pod ".toml") $text }}
 {{- $public := list (dict "key" "ca.pem" "path" (print $pod "/ca.pem")) (dict "key" "cert.pem" "path" (print $pod "/cert.pem")) }}
 {{- $certificates = append $certificates (dict "secret" (dict "name" (print $pod "-tls") "items" $public)) }}
@@ -41,6 +49,12 @@ updates such a file. So the certificates, which are public, are in a volume of t
 {{- $mounts := list
   (dict "name" "certificates" "mountPath" "/etc/raftreg/certificates" "readOnly" true)
   (dict "name" "keys" "mountPath" "/etc/raftreg/key.pem" "subPathExpr" "$(POD_NAME)" "readOnly" true) }}
+
+{{- /* Only root can enter the image's /etc/raftreg. An empty volume covers it, unless one of the user's does. */}}
+{{- if not (regexMatch "\"mountPath\":\"/etc/raftreg/?\"" (toJson $values.volumeMounts)) }}
+{{- $volumes = append $volumes (dict "name" "etc-raftreg" "emptyDir" dict) }}
+{{- $mounts = prepend $mounts (dict "name" "etc-raftreg" "mountPath" "/etc/raftreg") }}
+{{- end }}
 
 {{- $more := dict
   "command" (list "raftreg" "serve" "$(RAFTREG_CONFIG)") "ports" (dict "raft" 9590 "api" 9591 "monitoring" 9592)

@@ -1,3 +1,16 @@
+{{- /*
+A gateway would get ready without a store's data, and the rollout would go on. So changed stores or mounts must pass the
+check. Other starts skip it: it also resolves the registry's names, which a partitioned zone may be unable to do.
+*/}}
+{{- define "raftreg.startGateway" -}}
+stores() { grep '^stores = ' "$ZONEGW_CONFIG"; echo {{ toJson .volumeMounts | sha256sum }}; }
+if ! stores | cmp -s - /var/lib/zonegw/checked-stores; then
+    [ ! -e /var/lib/zonegw/gateway ] || zonegw config check || exit
+    stores >/var/lib/zonegw/checked-stores
+fi
+exec zonegw serve
+{{- end }}
+
 {{- if .Values.zone.enabled }}
 {{- $values := .Values.zone }}
 {{- $set := dict "root" . "component" "gateway" "values" $values "user" 9292 "program" "zonegw" "count" $values.gateways }}
@@ -68,7 +81,8 @@
 {{- /* A stopping gateway finishes its transfers, and may need a minute more. */}}
 {{- $stopSeconds := add 90 (get ($values.settings.group | default dict) "drain_max_s" | default 30 | int) }}
 {{- $more := dict
-  "command" (list "zonegw" "serve") "ports" $ports "files" $files "volumes" $volumes "mounts" $mounts
+  "command" (list "sh" "-c" (include "raftreg.startGateway" $values))
+  "ports" $ports "files" $files "volumes" $volumes "mounts" $mounts
   "stopSeconds" $stopSeconds "targetLabels" (dict "job" "zonegw" "zone" $values.name) }}
 {{ include "raftreg.members" (merge $more $set) }}
 

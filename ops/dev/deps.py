@@ -29,9 +29,10 @@ CONDA_PACKAGES = {
     "weed": "seaweedfs>=4.18,<5",
     f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}",
     "helm": "kubernetes-helm>=4.2,<5",
-    "kube-apiserver": "kubernetes-server=1.34",  # with kube-controller-manager
+    "kube-apiserver": "kubernetes-server=1.34",  # with the kubelet and all other servers
     "kubectl": "kubernetes-client=1.34",
     "etcd": "etcd",
+    "coredns": "coredns",
 }
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from chaos.checkout import ROOT
 
@@ -39,6 +40,13 @@ def blocks_of(page: str) -> list[Block]:
             text = re.sub(f"(?m)^{match['indent']}", "", match["text"])
             found.append(Block(tuple(above.values()), match["language"], text))
     return found
+
+
+def chart_example(name: str, pages: Path = PAGES) -> str:
+    """The file of Helm values that begins with `# NAME` in kubernetes.md."""
+    blocks = blocks_of(str(pages / "kubernetes.md"))
+    (text,) = (block.text for block in blocks if block.text.startswith(f"# {name}\n"))
+    return text
 
 
 def commands_of(text: str) -> Iterator[str]:

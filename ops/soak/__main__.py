@@ -17,6 +17,7 @@ from ops.measure import retired, runner
 from ops.soak.outcome import Outcome
 from ops.soak.runs import (
     ansible,
+    containers,
     feed,
     first_hour,
     fuzz,
@@ -54,6 +55,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "feed": feed.run,
     "first-hour": first_hour.run,
     "ansible": ansible.run,
+    "containers": containers.run,
     "scale": scale.run,
     "millions": millions.run,
     "gateway-lists": gateway_lists.run,
@@ -80,7 +82,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
-    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0,
+    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0, "containers": 3600.0,
 }  # fmt: skip
 
 

@@ -104,9 +104,10 @@ def chart_values() -> list[str]:
 
 def chart_examples() -> list[str]:
     """The chart's defaults, and the guide's files of values."""
-    from tests.harness.kubernetes import CHART, example
+    from ops.dev.guide_pages import chart_example
+    from tests.harness.helm import CHART
 
-    examples = [example(f"{name}.yaml") for name in ("hub", "ams", "production", "operations")]
+    examples = [chart_example(f"{name}.yaml") for name in ("hub", "ams", "production", "operations")]
     return [(CHART / "values.yaml").read_text(), *examples]
 
 

@@ -33,8 +33,6 @@ PROGRAMS = {
     "cc": ("cc", "as", "ld"),
     "ceph": ("ceph", "ceph-mgr", "ceph-mon", "ceph-osd", "rados", "radosgw", "radosgw-admin", "rbd"),
     "chromium": ("chromium|chromium-browser",),
-    "kubernetes": ("etcd", "helm", "kube-apiserver", "kube-controller-manager", "kubectl"),
-    "pods": ("chroot", "ip", "mount", "nsenter", "setpriv", "unshare"),
     "nova": ("as", "libvirtd", "mariadb", "mariadbd", "objcopy", "qemu-img", "qemu-system-x86_64", "unshare", "uptime"),
     "prometheus": ("prometheus", "promtool"),
     "rabbitmq": ("epmd", "erl"),
@@ -58,7 +56,7 @@ FILES = {
 }
 # A link of such a name to an empty file hides the library from a child.
 LIBRARIES = {"ceph": LIBRBD}
-AS_ROOT = {"nova", "pods", "root", "small disks"}
+AS_ROOT = {"nova", "root", "small disks"}
 NO_ROOT = "root on Linux is needed"
 
 _NAME = re.compile(r"\w[\w .+-]*")

@@ -96,11 +96,6 @@ def _refuse_names(listener):
         listener.sendto(query[:2] + b"\x81\x83" + query[4:], client)
 
 
-def forgive(names):
-    """The test may have looked up these names so far."""
-    _refused[:] = [name for name in _refused if name not in names]
-
-
 @contextlib.contextmanager
 def installing_packages():
     """Processes that this thread starts in the block have the machine's network. For pip, never for the product."""

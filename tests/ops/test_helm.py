@@ -1,7 +1,9 @@
-"""What the Helm chart renders, and which values it refuses. tests/system/test_chart.py runs it."""
+"""What the Helm chart renders, and which values it refuses. `make soak ARGS=containers` runs it."""
 
+import importlib.metadata
 import json
 import os
+import re
 import subprocess
 import tomllib
 
@@ -9,16 +11,18 @@ import pytest
 import yaml
 
 from chaos.checkout import ROOT
+from ops.dev.guide_pages import PAGES, chart_example
+from ops.package import image
 from raftreg import config as peer_config
 from tests.harness import private_ca
-from tests.harness.kubernetes import CHART, example, helm
+from tests.harness.helm import CHART, helm
 from tests.harness.prometheus import RULES_FILE
 from zonegw.config import gateway as gateway_config
 
 pytestmark = pytest.mark.needs("helm")
 
 HUB, AMS, FRA, PRODUCTION, OPERATIONS = (
-    example(f"{name}.yaml") for name in ("hub", "ams", "fra", "production", "operations")
+    chart_example(f"{name}.yaml") for name in ("hub", "ams", "fra", "production", "operations")
 )
 
 
@@ -51,11 +55,68 @@ def test_the_packaged_chart_has_the_version_of_the_programs_and_their_rules(tmp_
     ]
 
 
-def test_the_pods_have_the_users_of_the_image(tmp_path):
-    objects, image = rendered(tmp_path, HUB, AMS), (ROOT / "ops/deploy/container/Containerfile").read_text()
-    for name, user in (("r-registry", "raftreg"), ("r-gateway", "zonegw")):
-        number = pod_of(objects, name)["spec"]["securityContext"]["runAsUser"]
-        assert f"--uid {number} --user-group --home-dir /var/lib/{user} " in image
+@pytest.mark.needs("dpkg-deb")
+def test_chart_and_guide_name_the_tag_that_the_image_of_the_package_gets(tmp_path):
+    version, control = importlib.metadata.version("raftreg"), tmp_path / "root/DEBIAN/control"
+    control.parent.mkdir(parents=True)
+    control.write_text(f"Package: raftreg\nVersion: {version}-7+debian12\nArchitecture: all\n")
+    subprocess.run(["dpkg-deb", "--nocheck", "--build", tmp_path / "root", tmp_path / "a.deb"], check=True)
+    name, of_the_build = image.names_of(tmp_path / "a.deb")
+    assert of_the_build == f"raftreg:{version}-7"
+    text = helm(tmp_path, "template", "r", CHART, values=[HUB, AMS, OPERATIONS])
+    assert re.findall(r' image: "containers.example/(.*)"', text) == [name] * 3
+    assert {*re.findall(r"raftreg:\d\S+", (PAGES / "kubernetes.md").read_text())} == {name}
+
+
+@pytest.mark.parametrize(("name", "user"), [("r-registry", "raftreg"), ("r-gateway", "zonegw")])
+def test_a_pod_has_its_user_of_the_image_who_can_reach_all_its_mounts(tmp_path, name, user):
+    pod = pod_of(rendered(tmp_path, HUB, AMS, PRODUCTION), name)["spec"]
+    number = pod["securityContext"]["runAsUser"]
+    assert f"--uid {number} --user-group --home-dir /var/lib/{user} " in image.CONTAINERFILE.read_text()
+    mounts = [mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]]
+    private = re.findall(r"(?m)^directory (\w+) (\S+)", (ROOT / "ops/package/debian/postinst").read_text())
+    closed = tuple(f"{path}/" for owner, path in private if owner != user and path not in mounts)
+    assert closed
+    assert [mount for mount in mounts if mount.startswith(closed)] == []
+
+
+ON_THE_VOLUME = {"directory": "/var/lib/raftreg/backups", "every_s": 3600, "keep": 1, "keep_daily": 3}
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, ON_THE_VOLUME),
+        ({"backup": {"keep": 5, "directory": None}}, ON_THE_VOLUME | {"keep": 5}),
+        ({"backup": {"every_s": 0}}, ON_THE_VOLUME | {"every_s": 0}),
+        ({"backup": {"directory": "/srv", "every_s": 60}}, {"directory": "/srv", "every_s": 60}),
+    ],
+)
+def test_peers_back_up_to_their_volumes_unless_the_values_name_a_directory(tmp_path, settings, expected):
+    files = rendered(tmp_path, HUB, {"registry": {"settings": settings}})["ConfigMap/r-registry"]["data"]
+    assert [tomllib.loads(text)["backup"] for text in files.values()] == [expected] * 3
+
+
+def test_a_gateway_must_pass_the_check_only_after_its_stores_or_mounts_have_changed(tmp_path):
+    (tmp_path / "zonegw").write_text("#!/bin/sh\necho $1\n[ $1 = serve ] || exit $CHECK\nmkdir -p gateway\n")
+    (tmp_path / "zonegw").chmod(0o755)
+
+    def start(zone, check=2):
+        objects = rendered(tmp_path, AMS, {"zone": zone})
+        (tmp_path / "file").write_text(objects["ConfigMap/r-gateway"]["data"]["r-gateway-0.toml"])
+        (container,) = pod_of(objects, "r-gateway")["spec"]["containers"]
+        command = [word.replace("/var/lib/zonegw/", "") for word in container["command"]]
+        env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "ZONEGW_CONFIG": "file", "CHECK": str(check)}
+        return subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, check=False).stdout.decode().split()
+
+    store = {"settings": {"stores": [{"name": "nfs", "type": "filesystem", "directory": "/srv"}]}}
+    assert start({}) == ["serve"]
+    assert start(store) == start(store) == ["config"]
+    assert start({"volumeMounts": [{"name": "nfs", "mountPath": "/srv"}]}) == ["config"]
+    assert start({"settings": {"log": {"level": "debug"}}}) == ["serve"]
+    assert start(store, check=0) == ["config", "serve"]
+    assert start(store) == ["serve"]
+    assert start({}) == ["config"]
 
 
 def test_the_programs_accept_the_files_of_the_guide_with_ipv6(tmp_path):
@@ -171,6 +232,7 @@ REFUSED = {
     "zone: {settings: {images: {listen: ':80'}}}": "zone.settings.images.listen is set by the chart",
     "zone: {settings: {inspection: {off: [vmdk]}}}": 'put a key like "off" into quotes',
     "registry: {settings: {data_dir: /tmp}}": "registry.settings.data_dir is set by the chart",
+    "registry: {settings: {backup: false}}": "/registry/settings/backup",
     "registry: {peers: 5}": "registry.peerServices has 3 entries",
     "registry: {service: {nodePort: 30000}}": "move it to registry.peerServices",
     "registry: {service: {type: ClusterIP}}": "give it `type: LoadBalancer`",

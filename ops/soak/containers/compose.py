@@ -1,0 +1,39 @@
+"""The Compose file under Podman, from the commands of its header. An idle container takes the place of Grafana."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import re
+
+from ops.package.image import CONTAINERFILE
+from ops.soak.containers.node import Shell
+from ops.soak.containers.tenant import Tenant
+
+
+def follow_header(shell: Shell) -> None:
+    """Raises ProcessError."""
+    text = CONTAINERFILE.with_name("compose.yaml").read_text().replace("VERSION", importlib.metadata.version("raftreg"))
+    load, cd, export, up, token, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
+    export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
+    compose = f"{export}; docker compose"
+    ams, fra = Tenant(shell, "127.0.0.1:9292", "ams.token"), Tenant(shell, "127.0.0.1:9392", "fra.token")
+
+    shell.sh(f"{load}\n{export}; {up}")
+    shell.sh("podman image exists raftreg:$(dpkg-deb --field dist/*.deb Version | cut -d+ -f1)")
+    for service in ("a", "b", "c", "ams", "fra"):
+        shell.until(f"podman healthcheck run raftreg_{service}_1")
+    for zone in ("ams", "fra"):
+        shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
+    shell.sh(f"{export}; {status}")
+    ams.upload()
+    shell.until("""curl -sSf 127.0.0.1:9090/api/v1/query -d 'query=sum(up)==5' | jq -e '.data.result[0]'""")
+    shell.until("podman exec raftreg_a_1 sh -c 'raftreg backup verify /var/backups/raftreg/*-b-*.backup'")
+
+    file = "$(podman volume inspect --format {{.Mountpoint}} raftreg_ams-config)/zonegw.toml"
+    store = '{ name = "default", type = "filesystem", directory = "/var/lib/zonegw/mistyped" }'
+    shell.sh(f"echo 'stores = [{store}]' >>{file}; {compose} stop ams; docker compose start ams")
+    shell.until("podman logs raftreg_ams_1 2>&1 | grep -F 'stores[default]'")
+    shell.refused(ams.curl, "curl: (")
+    shell.sh(f"sed -i /^stores/d {file}; {compose} down; {up}")
+    fra.downloads_all()
+    shell.sh(f"{compose} down --volumes")

@@ -1,0 +1,102 @@
+"""A Helm release with one peer and a group. It begins with the previous version's chart, values and image.
+
+It has a namespace of its own, but the name and the context `ams`, so that the guide's commands apply to it.
+"""
+
+from __future__ import annotations
+
+import json
+
+import yaml
+
+from ops.dev.guide_pages import chart_example
+from ops.package.image import names_of
+from ops.soak.containers.node import Shell
+from ops.soak.containers.pods import GATEWAYS, address, follow, for_one_node, ready, reports
+from ops.soak.containers.tenant import Tenant
+
+IMAGES = "192.0.2.40:9292"
+_UPGRADE = "helm upgrade ams ops/helm --values ams.yaml"
+# The Secrets have more than the pods need, as those of a careless operator.
+_SECRETS = """
+kubectl config set-context ams --namespace earlier; kubectl config use-context ams
+raftreg init cluster --declared --peer ams-registry-0=ams-registry-0:9590,ams-registry-0:9591
+raftreg certificate add cluster --gateway ams-1=ams
+zonegw group authority group
+zonegw token create --file tokens.json --user alice --project demo >alice.token
+kubectl create secret generic ams-registry-0-tls --from-file cluster/ams-registry-0/tls,cluster/ca.key
+kubectl create secret generic ams-gateway-tls --from-file cluster/gateways/ams-1/tls,cluster/ca.key
+kubectl create secret generic ams-gateway-group --from-file group
+kubectl create secret generic tokens --from-file tokens.json
+"""
+
+
+def upgrade_the_chart(shell: Shell) -> None:
+    """The image stays, and `--reuse-values` keeps the earlier chart's defaults too."""
+    tag = names_of(*shell.path("release").glob("*.deb"))[0].partition(":")[2]
+    shell.sh(f"podman push --quiet raftreg:{tag} containers.example/raftreg:{tag}")
+    example = chart_example("ams.yaml", shell.path("release/source/docs/guide"))
+    values = yaml.safe_load(example.replace("192.0.2.2", "192.0.2.4")) | {"registry": {"enabled": True, "peers": 1}}
+    del values["zone"]["registryEndpoints"]
+    shell.path("ams.yaml").write_text(for_one_node(json.dumps(values)))
+    shell.sh(_SECRETS)
+    # The peers of 0.3.0's chart start only with such a volume.
+    cover = {
+        "volumes": [{"name": "etc", "emptyDir": {}}],
+        "volumeMounts": [{"name": "etc", "mountPath": "/etc/raftreg"}],
+    }
+    shell.path("cover.yaml").write_text(json.dumps({"registry": cover, "image": {"tag": tag}}))
+    shell.sh("helm install ams release/source/ops/helm --values ams.yaml,cover.yaml --wait --timeout 10m")
+    Tenant(shell, IMAGES).upload()
+    shell.sh("helm upgrade ams ops/helm --reuse-values; kubectl rollout status statefulset/ams-registry")
+    shell.until("kubectl exec ams-registry-0 -- sh -c 'raftreg backup verify /var/lib/raftreg/backups/*.backup'")
+    shell.sh(f"{_UPGRADE} --set image.tag={tag} --wait --timeout 10m")
+    Tenant(shell, IMAGES).downloads_all()
+    shell.expect("kubectl exec ams-registry-0 -- find /etc/raftreg -name ca.key", "")
+    shell.expect("kubectl exec ams-gateway-0 -- find /etc/zonegw/tls -name ca.key", "")
+
+
+def upgrade_the_image(shell: Shell) -> None:
+    tenant = Tenant(shell, IMAGES)
+    tenant.uploads_during(lambda: shell.sh(f"{_UPGRADE} --wait --timeout 10m"))
+    shell.expect("kubectl exec ams-gateway-0 -- zonegw --version", shell.sh("zonegw --version"))
+    tenant.downloads_all()
+
+
+def grow_and_shrink(shell: Shell) -> None:
+    shell.sh(f"{_UPGRADE} --set zone.gateways=5")
+    shell.until("kubectl exec ams-gateway-4 -- curl -s 127.0.0.1:9294/readyz | grep 'not a peer of the running group'")
+    for gateway in reversed(GATEWAYS):
+        shell.sh(f"kubectl delete pod --ignore-not-found {gateway}")
+        shell.until(f"kubectl wait --for condition=Ready pod/{gateway}")
+    ready(shell, "ams")
+    Tenant(shell, f"{address(shell, 'ams-gateway-4')}:9292").downloads_all()
+    shell.refused(_UPGRADE, "run `zonegw peer remove ams-gateway-3`")
+    follow(shell, "Shrink a zone", lambda: reports(shell, GATEWAYS[0], ".copies_missing == 0"))
+    shell.expect("kubectl exec ams-gateway-0 -- zonegw peer list --json | jq -r '.peers | keys[]'", "\n".join(GATEWAYS))
+    Tenant(shell, IMAGES).downloads_all()
+
+
+def lose_the_majority(shell: Shell) -> None:
+    """All gateways are then alive, and none is ready. Some image data were only on the two lost volumes."""
+    tenant = Tenant(shell, IMAGES)
+    reports(shell, GATEWAYS[0], ".copies_missing == 0")
+    shell.sh("kubectl delete pvc --wait=false data-ams-gateway-{1,2}; kubectl delete pod ams-gateway-{1,2}")
+    probes = "curl -s -o /dev/null -w %{http_code}, '127.0.0.1:9294/{livez,readyz}'"
+    for gateway in GATEWAYS:
+        shell.until(f"kubectl exec {gateway} -- {probes} | grep 200,503")
+    shell.until(f"! curl -s -m 5 {IMAGES}")
+    follow(shell, "A zone has lost its majority")
+    ready(shell, "ams")
+    tenant.upload()
+    shell.sh(f"for image in $(ls uploads); do {tenant.curl}/$image -o /dev/null; done")
+
+
+def refuse_breaking_changes(shell: Shell) -> None:
+    shell.refused(f"{_UPGRADE} --set registry.peers=3", "registry.peers can't be changed: set it to 1 again")
+    shell.refused(f"{_UPGRADE} --set zone.gateways=1", "can't become a single gateway")
+    wrong = "kubectl create secret generic ams-gateway-group --from-file cluster --dry-run=client -o yaml"
+    shell.refused(f"{wrong} | kubectl replace -f -; {_UPGRADE}", "has the authority of the whole cluster")
+
+
+STEPS = (upgrade_the_chart, upgrade_the_image, grow_and_shrink, lose_the_majority, refuse_breaking_changes)

@@ -1,0 +1,174 @@
+"""The cloud of kubernetes.md, from its installation to its disasters. Each step builds on those before it."""
+
+from __future__ import annotations
+
+import json
+
+from ops.soak.containers.node import Shell
+from ops.soak.containers.pods import GATEWAYS, address, containers, follow, ready, reports, write_examples
+from ops.soak.containers.tenant import Tenant
+
+AMS, FRA = "192.0.2.20:9292", "192.0.2.30:9292"
+_UPGRADE_AMS = "helm --kube-context ams upgrade ams ops/helm --values ams.yaml"
+# With -A it partitions the zones from the registry's Services, and with -D it heals.
+_PARTITION = "iptables -t raw {} PREROUTING -d 192.0.2.11,192.0.2.12,192.0.2.13 -j DROP"
+_DRAIN = """echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "ams-gateway-0"}}' |
+    kubectl create --raw '/api/v1/namespaces/ams/pods/ams-gateway-0/eviction?dryRun=All' -f -"""
+
+
+def install(shell: Shell) -> None:
+    write_examples(shell)
+    for heading in ("Push the image", "Install the registry", "Install a zone"):
+        follow(shell, heading)
+    _nothing_is_lost(shell)
+    # A container has its own user and key, and can't change the image or its configuration.
+    peer = "kubectl --context hub exec hub-registry-1 --"
+    shell.expect(f"{peer} id -u", "9590")
+    shell.sh(f"{peer} grep -rh -A9 'BEGIN.*PRIVATE KEY' /etc/raftreg | cmp - cluster/hub-registry-1/tls/key.pem")
+    for directory in ("/var/tmp", "/etc/raftreg/config", "/etc/raftreg/certificates"):
+        shell.refused(f"{peer} touch {directory}/file", "Read-only file system")
+    follow(shell, "Back up the registry")
+
+
+def delete_all_pods(shell: Shell) -> None:
+    """The zones are partitioned meanwhile, and must get ready without the registry."""
+    shell.sh(_PARTITION.format("-A"))
+    # Without this mode, the kubelet applies fsGroup to all files of a volume again.
+    shell.sh("chmod g-s /kubernetes/volumes/*")
+    shell.sh("printf '%s\\n' hub ams fra | xargs -P3 -n1 kubectl delete pods --all --context")
+    ready(shell, "hub", "ams", "fra")
+    reports(shell, GATEWAYS[0], '.state == "degraded"')
+    Tenant(shell, AMS).upload()
+    shell.until(_DRAIN)
+    shell.sh(_PARTITION.format("-D"))
+    _nothing_is_lost(shell)
+
+
+def lose_a_volume(shell: Shell) -> None:
+    reports(shell, GATEWAYS[0], ".copies_missing == 0")
+    follow(shell, "A volume is lost")
+    ready(shell, "hub", "ams")
+    shell.sh("kubectl --context hub logs hub-registry-0 | grep 'hub-registry-0 has rejoined'")
+    reports(shell, GATEWAYS[0], ".copies_missing == 0")
+    Tenant(shell, f"{address(shell, GATEWAYS[0])}:9292").downloads_all()
+    _nothing_is_lost(shell)
+    shell.sh("raftreg verify --config cluster")
+
+
+def upgrade_under_load(shell: Shell) -> None:
+    """Peers and gateways restart at the same time."""
+
+    def upgrade() -> None:
+        shell.sh(f"{_UPGRADE_AMS} --set zone.settings.log.format=json")
+        follow(shell, "Upgrade, or change a setting")
+        ready(shell, "ams")
+
+    Tenant(shell, AMS).uploads_during(upgrade)
+    for context, name in (("hub", "hub-registry"), ("ams", "ams-gateway")):
+        shell.sh(f"for n in 0 1 2; do kubectl --context {context} logs {name}-$n --tail 1 | jq -e .level; done")
+    _nothing_is_lost(shell)
+
+
+def mistype_a_store(shell: Shell) -> None:
+    """The rollout stops at the first pod, and no drain takes another one."""
+    others = shell.sh(containers(*GATEWAYS[:2]))
+    stores = json.dumps([{"name": "default", "type": "filesystem", "directory": "/var/lib/zonegw/mistyped"}])
+    shell.refused(f"{_UPGRADE_AMS} --set-json 'zone.settings.stores={stores}' --wait --timeout 20s", "UPGRADE FAILED")
+    ending = "kubectl --context ams get pod ams-gateway-2 -o jsonpath={..lastState.terminated.message}"
+    shell.until(f"{ending} | grep -F 'stores[default]'")
+    shell.refused(_DRAIN, "disruption budget")
+    Tenant(shell, AMS).downloads_all()
+    shell.sh("helm --kube-context ams rollback ams")
+    ready(shell, "ams")
+    shell.expect(containers(*GATEWAYS[:2]), others)
+
+
+def rotate_secrets(shell: Shell) -> None:
+    before, tls = shell.sh(containers(*GATEWAYS)), "cluster/gateways/ams-1/tls"
+    follow(shell, "Rotate a Secret")
+    shell.sh("kubectl create secret generic tokens --from-file tokens.json --dry-run=client -o yaml >tokens.yaml")
+    shell.sh("kubectl --context fra replace -f tokens.yaml; mv alice.token revoked; mv alice.new-token alice.token")
+    for host in (address(shell, gateway) for gateway in GATEWAYS):
+        Tenant(shell, f"{host}:9292").upload()
+        shell.refused(Tenant(shell, f"{host}:9292", "revoked").curl, "401")
+        _presents(shell, f"{host}:9293 -cert {tls}/cert.pem -key {tls}/key.pem", f"{tls}/cert.pem")
+    shell.expect(containers(*GATEWAYS), before)
+
+
+def renew_tls_for_clients(shell: Shell) -> None:
+    certify = """openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=fra -keyout tls.key -out tls.crt 2>/dev/null
+        kubectl create secret tls images-tls --cert tls.crt --key tls.key --dry-run=client -o yaml | kubectl apply -f -
+    """
+    files = {"tls_cert": "/etc/zonegw/secrets/images-tls/tls.crt", "tls_key": "/etc/zonegw/secrets/images-tls/tls.key"}
+    values = {"zone": {"secrets": {"images-tls": ["tls.crt", "tls.key"]}, "settings": {"images": files}}}
+    shell.path("tls.yaml").write_text(json.dumps(values))
+    shell.sh(f"kubectl config use-context fra; {certify}")
+    shell.sh("helm upgrade fra ops/helm --values ams.yaml,fra.yaml,operations.yaml,tls.yaml --wait")
+    _presents(shell, FRA, "tls.crt")
+    shell.sh(certify)
+    _presents(shell, FRA, "tls.crt")
+
+
+def start_the_cronjob(shell: Shell) -> None:
+    """The node has no Keystone. A gateway logs the job's login and refuses it, which must fail the job."""
+    login = {"auth_url": f"http://{AMS}/v3", "user_id": "backup", "password": "x", "project_id": "demo"}
+    shell.path("clouds.yaml").write_text(json.dumps({"clouds": {"backup": {"auth": login, "auth_type": "v3password"}}}))
+    shell.sh("""
+        kubectl create secret generic fra-server-backup --from-file clouds.yaml
+        kubectl create job now --from cronjob/fra-server-backup
+        kubectl wait --for condition=Failed job/now --timeout 5m
+        kubectl logs job/now
+        kubectl --context ams logs --selector app.kubernetes.io/component=gateway --tail -1 | grep /v3/auth/tokens""")
+    shell.expect("kubectl get pod --selector job-name=now -o jsonpath={..terminated.exitCode}", "1")
+
+
+def scrape_and_alert(shell: Shell) -> None:
+    """Prometheus gets the content of the chart's two objects as its configuration."""
+    shell.sh(_PARTITION.format("-A"))
+    shell.sh("""
+        kubectl get prometheusrule fra-rules -o jsonpath={.spec} >rules.yml
+        kubectl get scrapeconfig fra-gateway -o json | jq '{
+            global: {scrape_interval: "2s", evaluation_interval: "2s"}, rule_files: ["rules.yml"],
+            scrape_configs: [{job_name: "operator", static_configs: .spec.staticConfigs}]}' >prometheus.yml
+        podman run --detach --name alerts --network host --dns 10.9.0.1 --volume $PWD:/work --workdir /work \\
+            prometheus /usr/local/bin/prometheus --config.file prometheus.yml --web.listen-address 127.0.0.1:9091""")
+    for query in ('up{job="zonegw",zone="fra"}==1', 'ALERTS{alertname="ZoneDegraded",zone="fra"}'):
+        shell.until(f"curl -sSf 127.0.0.1:9091/api/v1/query -d 'query={query}' | jq -e '.data.result[0]'")
+    shell.sh(f"podman stop alerts; {_PARTITION.format('-D')}")
+
+
+def grow_a_single_gateway(shell: Shell) -> None:
+    follow(shell, "Grow a zone")
+    reports(shell, "fra-gateway-1", ".copies_missing == 0")
+    Tenant(shell, f"{address(shell, 'fra-gateway-2')}:9292").downloads_all()
+
+
+def restore_the_registry(shell: Shell) -> None:
+    """One upload is newer than the backup."""
+    shell.sh("kubectl --context hub exec hub-registry-1 -- raftreg backup create /tmp/backup")
+    shell.sh("kubectl --context hub cp --retries 5 hub-registry-1:/tmp/backup registry.backup")
+    Tenant(shell, AMS).upload()
+    follow(shell, "Restore the registry")
+    ready(shell, "hub")
+    _nothing_is_lost(shell)
+
+
+def _nothing_is_lost(shell: Shell) -> None:
+    """Each zone takes another image. Then both serve all images, and the registry lists them."""
+    tenants = Tenant(shell, AMS), Tenant(shell, FRA)
+    for tenant in tenants:
+        tenant.upload()
+    for tenant in tenants:
+        tenant.downloads_all()
+    listing = "raftreg image list --config cluster --limit 1000 --json >listed"
+    shell.until(f"{listing}; for image in $(ls uploads); do grep -q $image listed; done")
+
+
+def _presents(shell: Shell, server: str, certificate: str) -> None:
+    shell.until(f"cmp <(openssl s_client -connect {server} | openssl x509) <(openssl x509 -in {certificate})")
+
+
+STEPS = (
+    install, delete_all_pods, lose_a_volume, upgrade_under_load, mistype_a_store, rotate_secrets, renew_tls_for_clients,
+    start_the_cronjob, scrape_and_alert, grow_a_single_gateway, restore_the_registry,
+)  # fmt: skip

@@ -1,0 +1,61 @@
+"""What an operator of the Helm chart does again and again. All functions raise ProcessError."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+import yaml
+
+from chaos.cluster.processes import ProcessError
+from ops.dev.guide_pages import blocks_of, chart_example
+from ops.soak.containers.node import Shell
+
+GATEWAYS = ("ams-gateway-0", "ams-gateway-1", "ams-gateway-2")
+
+
+def follow(shell: Shell, heading: str, before_block: Callable[[], None] = lambda: None) -> None:
+    """Run the commands of a section of kubernetes.md."""
+    blocks = [block for block in blocks_of("kubernetes.md") if heading in block.headings and block.language == "sh"]
+    if not blocks:
+        raise ProcessError(f"kubernetes.md has no commands below the heading {heading!r}")
+    for block in blocks:
+        before_block()
+        shell.sh(block.text)
+
+
+def for_one_node(text: str) -> str:
+    """A file of values, with the only two changes that all pods need to fit on one small node."""
+    values = yaml.safe_load(text) | {"spreadOverNodes": False}
+    for part in ("registry", "zone"):
+        values.setdefault(part, {})["resources"] = {"requests": {"cpu": "50m"}}
+    return json.dumps(values)
+
+
+def write_examples(shell: Shell) -> None:
+    """Write the guide's files of values."""
+    for name in ("hub.yaml", "ams.yaml", "fra.yaml", "production.yaml", "operations.yaml"):
+        shell.path(name).write_text(for_one_node(chart_example(name)))
+
+
+def ready(shell: Shell, *contexts: str) -> None:
+    """Wait until each StatefulSet has all its pods, ready and of its newest revision."""
+    is_ready = ".status.observedGeneration == .metadata.generation"
+    is_ready += " and .status.readyReplicas == .spec.replicas and .status.updatedReplicas == .spec.replicas"
+    for context in contexts:
+        shell.until(f"kubectl --context {context} get statefulsets -o json | jq -e 'all(.items[]; {is_ready})'")
+
+
+def address(shell: Shell, pod: str) -> str:
+    """The IP address of a pod. Its name begins with that of its context."""
+    return shell.sh(f"kubectl --context {pod.partition('-')[0]} get pod {pod} -o jsonpath={{.status.podIP}}")
+
+
+def reports(shell: Shell, gateway: str, condition: str) -> None:
+    """Wait until a gateway's status meets a condition of jq."""
+    shell.until(f"curl -sS -m 20 {address(shell, gateway)}:9294/zonegw/v1/status | jq -e '{condition}'")
+
+
+def containers(*gateways: str) -> str:
+    """A command whose output changes when one of these gateways of ams restarts."""
+    return f"kubectl --context ams get pod {' '.join(gateways)} -o jsonpath={{..containerID}}"

@@ -10,7 +10,6 @@
 # The Images API of ams is at http://127.0.0.1:9292 and that of fra at :9392; each zone has its own tokens. Prometheus
 # is at :9090, Grafana at :3000 with the user admin. `down` keeps all data, `down --volumes` deletes them.
 # The peers make hourly backups of the registry in the volume `backups`. It is on the same disk as their data.
-# Podman does not restart a peer or gateway, also after a crash, because `operator` has ended: use `stop` and `start`.
 name: raftreg
 
 x-server: &server
@@ -20,10 +19,12 @@ x-server: &server
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges"]
+  # At the first start, each command waits until `operator` has given it its files.
+  depends_on: [operator]
 
 x-peer: &peer
   <<: *server
-  depends_on: {operator: {condition: service_completed_successfully}}
+  command: [sh, -ec, "until [ -O /var/lib/raftreg/tls ]; do sleep 1; done; exec raftreg serve /var/lib/raftreg"]
   healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9592/readyz"], interval: 5s, start_period: 60s}
 
 x-gateway: &gateway
@@ -34,18 +35,21 @@ x-gateway: &gateway
   command:
     - sh
     - -ec
-    - cmp -s zonegw.toml checked.toml || { zonegw config check; cp zonegw.toml checked.toml; }; exec zonegw serve
+    - |
+      until [ -O tls ]; do sleep 1; done
+      cmp -s zonegw.toml checked.toml || { zonegw config check; cp zonegw.toml checked.toml; }
+      exec zonegw serve
   stop_grace_period: 2m
-  depends_on: {operator: {condition: service_completed_successfully}}
   healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9294/readyz"], interval: 5s, start_period: 60s}
 
 services:
   # Creates the files of all others at the first start. Only this container sees ca.key.
+  # It keeps running, because Podman restarts no container whose dependency has ended.
   operator:
     image: ${RAFTREG_IMAGE:?name the image that make package has built}
     user: root
     environment: {RAFTREG_CONFIG: /etc/raftreg}
-    command: [sh, /create-cluster.sh]
+    command: [sh, -ec, "trap 'exit 0' TERM; sh /create-cluster.sh; sleep infinity & wait"]
     volumes:
       - ./create-cluster.sh:/create-cluster.sh:ro
       - cluster:/etc/raftreg

@@ -26,12 +26,14 @@ def follow_header(shell: Shell) -> None:
         shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
     shell.sh(f"{export}; {status}")
     ams.upload()
+    shell.sh("kill -KILL $(podman inspect --format {{.State.Pid}} raftreg_a_1)")
+    shell.until("podman healthcheck run raftreg_a_1")
     shell.until("""curl -sSf 127.0.0.1:9090/api/v1/query -d 'query=sum(up)==5' | jq -e '.data.result[0]'""")
     shell.until("podman exec raftreg_a_1 sh -c 'raftreg backup verify /var/backups/raftreg/*-b-*.backup'")
 
     file = "$(podman volume inspect --format {{.Mountpoint}} raftreg_ams-config)/zonegw.toml"
     store = '{ name = "default", type = "filesystem", directory = "/var/lib/zonegw/mistyped" }'
-    shell.sh(f"echo 'stores = [{store}]' >>{file}; {compose} stop ams; docker compose start ams")
+    shell.sh(f"echo 'stores = [{store}]' >>{file}; {compose} restart ams")
     shell.until("podman logs raftreg_ams_1 2>&1 | grep -F 'stores[default]'")
     shell.refused(ams.curl, "curl: (")
     shell.sh(f"sed -i /^stores/d {file}; {compose} down; {up}")

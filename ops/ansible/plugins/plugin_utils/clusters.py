@@ -59,7 +59,7 @@ def plan(
         raise Refused(f"raftreg_bootstrap_zones: this run has no gateway of a zone {min(unknown)}.")
     members = [*map(_peer, peers), *(_gateway(machine) for gateways in zones.values() for machine in gateways)]
     existed = has_started(secrets) or any(member.has_data for member in members)
-    recorded = recorded_peers(secrets) if existed else None
+    recorded = (recorded_peers(secrets) or {peer.name: peer.address for peer in peers}) if existed else None
     voters = membership.plan_registry([*map(_peer, peers)], recorded, registry, *requests)
     restore = restore_of(Path(given["restore"]), secrets / "founded") if "restore" in given else {}
     records, beginning = {}, []

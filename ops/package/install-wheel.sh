@@ -9,7 +9,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 [ "$(id -u)" = 0 ] || fail "run this as root"
 [ ! -e /usr/lib/raftreg/pyvenv.cfg ] || fail "the Debian package is installed; run 'apt remove raftreg' first"
 "$python" -Ic 'import tomllib, ensurepip' 2>/dev/null ||
-    fail "$python is not Python 3.11 or later with venv (on Debian: python3-venv); name one: sh $0 python3.12"
+    fail "$python is older than 3.11, or lacks venv. Install python3-venv, or name another: sh $0 PYTHON"
 
 # A new environment each time, so that a failure leaves the installed release as it is.
 mkdir -p /opt

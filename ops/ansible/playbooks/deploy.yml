@@ -6,7 +6,6 @@
   hosts: raftreg_peers:raftreg_gateways
   gather_facts: false
   any_errors_fatal: true
-  force_handlers: true
   vars_files: [vars/names.yml]
   tasks:
     - name: Compare the machines with the inventory
@@ -55,7 +54,8 @@
         msg: >-
           No peer has data in this run, and no other peer responds, but this cloud had a registry. The peers are
           configured, and were not started. Mount their disks and run without --limit, or restore a backup with
-          -e raftreg_restore=FILE. For an empty registry, see "Lost disks" in ansible.md of the manual.
+          -e raftreg_restore=FILE. For an empty registry, as after an interrupted first run, see "Lost disks" in
+          ansible.md of the manual.
       when: cloud.voters.is_lost
       run_once: true  # noqa: run-once[task]
 
@@ -71,9 +71,15 @@
       ansible.builtin.systemd: {name: zonegw, state: started, enabled: true}
       when: inventory_hostname in cloud.gateways
 
-  handlers:
-    - name: Reload HAProxy
-      ansible.builtin.systemd: {name: haproxy, state: reloaded}
+    # No handler: an interrupted run would forget it.
+    - name: Reload HAProxy if its files have changed
+      ansible.builtin.shell: |
+        cd /etc/haproxy
+        [ .loaded -nt haproxy.cfg ] && [ .loaded -nt images.pem ] && exit
+        systemctl reload haproxy && touch .loaded && echo reloaded
+      register: proxy
+      changed_when: proxy.stdout != ''
+      when: inventory_hostname in cloud.gateways
 
 - name: Replace the package where the operating system has changed, one machine at a time
   hosts: raftreg_peers:raftreg_gateways

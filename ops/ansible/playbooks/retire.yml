@@ -14,23 +14,23 @@
       register: cloud
       run_once: true  # noqa: run-once[task]
 
+    - name: Start the gateways, which may have pending writes; delete the line of a machine that is lost
+      ansible.builtin.systemd: {name: zonegw, state: started}
+      when: inventory_hostname in cloud.retiring and cloud.must_drain
+
+    - name: Wait until no write is pending or parked
+      raftreg.cloud.service: {name: zonegw, state: drained, wait_s: "{{ 0 if ansible_check_mode else cloud.wait_s }}"}
+      when: inventory_hostname in cloud.retiring and cloud.must_drain
+
     - name: Close the zone
       when: inventory_hostname in cloud.retiring and cloud.must_drain and not ansible_check_mode
       block:
         - name: Stop HAProxy, so that no more writes arrive
           ansible.builtin.systemd: {name: haproxy, state: stopped}
 
-        - name: Start the gateway, which may have pending writes
-          ansible.builtin.systemd: {name: zonegw, state: started}
-
-        - name: Wait until no write is pending or parked
-          ansible.builtin.command: zonegw status --json
+        - name: Wait for the last writes
+          raftreg.cloud.service: {name: zonegw, state: drained, wait_s: "{{ cloud.wait_s }}"}
           register: status
-          vars: {found: "{{ (status.stdout or '{}') | from_json }}"}
-          until: found.get('queue_depth') == 0 and found.get('parked') == 0
-          retries: "{{ cloud.wait_s // 5 + 1 }}"
-          delay: 5
-          changed_when: false
           ignore_errors: true
 
         - name: Check the images of the last writes too
@@ -49,9 +49,7 @@
 
         - name: Refuse the retirement
           ansible.builtin.fail:
-            msg: >-
-              {{ checked.msg if checked is failed else 'The zone has pending or parked writes, and keeps running. See
-              `zonegw status` and `zonegw parked list` there, or add -e raftreg_accept_loss=true.' }}
+            msg: The zone keeps running. {{ checked.msg | default(status.msg) | default('') }}
 
     - name: Stop the services of the zone for good
       ansible.builtin.systemd: {name: "{{ item }}", state: stopped, enabled: false}

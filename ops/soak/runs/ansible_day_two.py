@@ -49,8 +49,11 @@ class Cloud:
         trust = f'--cacert {SECRETS}/images-ca.pem -H "X-Auth-Token: $TOKEN"'
         return self.control.sh(f"curl -sSf -m 60 {trust} https://{HOSTS[host]}:9292/v2/images{rest}")
 
+    def create(self, host: str) -> Any:
+        return json.loads(self._curl(host, """ --json '{"disk_format": "raw", "container_format": "bare"}'"""))
+
     def upload(self, host: str) -> str:
-        image = json.loads(self._curl(host, """ --json '{"disk_format": "raw", "container_format": "bare"}'"""))["id"]
+        image = self.create(host)["id"]
         self._curl(host, f"/{image}/file -T /bin/ls -H 'Content-Type: application/octet-stream'")
         self.site.until(CONTROL, f"raftreg image show {image} --config {SECRETS}/registry | grep active")
         return str(image)
@@ -90,6 +93,10 @@ def systems(control: Control) -> None:
     for host, system in (("ams1", "debian12"), ("ams2", "debian13")):
         cloud.sh(host, f"dpkg-query --show raftreg | grep +{system}")
     site.until(HOSTS["ams3"], "ls /var/backups/raftreg/*.backup")
+    # As after an interrupted run: HAProxy has its file, and runs with an earlier one.
+    cloud.sh("fra1", "sed -i.kept s/:9292/:9299/ /etc/haproxy/haproxy.cfg; systemctl restart haproxy")
+    cloud.sh("fra1", "cp /etc/haproxy/haproxy.cfg{.kept,}")
+    cloud.play("--limit fra1")
 
     before = control.processes(HOSTS["ams3"])
     cloud.sh("ams3", r"sed -i 's/-[0-9]*+/-0+/' /opt/raftreg/version")
@@ -173,6 +180,7 @@ def _replace_peer(cloud: Cloud) -> None:
     """fra1 takes the place of ams3, and then loses its disk."""
     before = cloud.registry()
     cloud.peers = dict.fromkeys(("ams1", "ams2", "fra1"))
+    cloud.play("--check", fails_with="add the peer fra1; remove the peer ams3")
     cloud.play()
     cloud.sh("ams3", "! systemctl is-enabled raftreg@ams3")
     cloud.require_idle_run()
@@ -216,6 +224,13 @@ def _retire_zone(cloud: Cloud) -> None:
     cloud.raftreg("rule set all --from fra --to ams")
     report = f"raftreg zone retire fra --new-home ams --dry-run --json --config {SECRETS}/registry"
     cloud.site.until(CONTROL, f"{report} | grep -F '\"lost\":[]'")
+    # A partition, with a pending write of which the registry's report knows nothing.
+    cloud.sh("fra1", f"{_APT} install iproute2")
+    cloud.sh("fra1", "ip route add unreachable 10.0.1.0/24")
+    cloud.create("fra1")
+    cloud.play(f"{retiring} --check", playbook="retire", fails_with="it has 1 pending")
+    cloud.sh("fra1", "ip route delete unreachable 10.0.1.0/24")
+    cloud.download(image, "fra1")
     cloud.play(retiring, playbook="retire")
     cloud.sh("fra1", "! systemctl is-active zonegw haproxy && ! systemctl is-enabled zonegw haproxy")
     cloud.download(image, "ams1")

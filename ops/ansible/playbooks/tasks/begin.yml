@@ -33,7 +33,8 @@
       changed_when: true
 
     - name: Show what the restore has lost
-      ansible.builtin.debug: {var: restored.stdout_lines}
+      ansible.builtin.debug:
+        msg: "{{ restored.stdout_lines | reject('search', 'move the stores|--epoch') | list }}"  # The run does these.
 
     - name: Remove the copy of the backup
       ansible.builtin.file: {path: "{{ directory }}", state: absent}

@@ -80,7 +80,6 @@
     mode: "0600"
     validate: openssl pkey -noout -passin pass:none -in %s
   diff: false
-  notify: Reload HAProxy
 
 - name: Configure HAProxy
   ansible.builtin.template:
@@ -88,7 +87,6 @@
     dest: /etc/haproxy/haproxy.cfg
     mode: "0644"
     validate: /usr/sbin/haproxy -c -f %s
-  notify: Reload HAProxy
 
 - name: Start HAProxy
   ansible.builtin.systemd: {name: haproxy, state: started, enabled: true}

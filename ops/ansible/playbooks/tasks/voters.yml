@@ -1,5 +1,15 @@
 ---
 # As by hand: a new peer votes before the old one is removed. After an interruption, the next run continues.
+- name: Check that raftreg_address of a new peer is an address of its machine
+  ansible.builtin.command:
+    argv:
+      - "{{ package.python or 'python3' }}"
+      - -c
+      - import socket, sys; family, *_, at = socket.getaddrinfo(sys.argv[1], 0)[0]; socket.socket(family).bind(at)
+      - "{{ peer.raft.rpartition(':')[0].strip('[]') }}"
+  changed_when: false
+  when: inventory_hostname in cloud.peers and peer.name in cloud.voters.joining
+
 - name: Remove the stopped peer whose name or address a new one takes
   ansible.builtin.command: raftreg peer remove {{ operator }} {{ item }}
   loop: "{{ cloud.voters.displaced }}"
@@ -9,7 +19,7 @@
   vars: {ansible_become: false}
 
 - name: Add the new peers
-  when: inventory_hostname in cloud.peers and peer.name in cloud.voters.joining and not ansible_check_mode
+  when: inventory_hostname in cloud.peers and peer.name in cloud.voters.joining
   throttle: 1
   block:
     # Through a file, so that errors are shown and the token is not.

@@ -80,7 +80,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             plan = _Plan(groups, given, seen, Path(task_vars["inventory_dir"] or "."))
             if retires:
                 return plan.of_retirement(task_vars["ansible_play_hosts_all"])
-            return plan.of_package() if is_upgrade else plan.of_cloud()
+            return plan.of_package() if is_upgrade else plan.of_cloud(self._task.check_mode)
         except (Refused, OSError) as error:
             return {"failed": True, "msg": f"{error} Nothing was changed."}
 
@@ -143,6 +143,7 @@ class _Plan:
         if row["live"] and not hosts:
             raise Refused(f"The zone {zone} is running. List its gateways again, so that this playbook can stop them.")
         return {
+            "warnings": [] if hosts else [f"The report lacks what {zone} wrote after it last reached the registry."],
             "zone": zone,
             "new_home": new_home,
             "retiring": hosts,
@@ -151,7 +152,7 @@ class _Plan:
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
-    def of_cloud(self) -> Table:
+    def of_cloud(self, is_dry_run: bool) -> Table:
         if "retire" in self._cloud:
             raise Refused("raftreg_retire is for the playbook raftreg.cloud.retire.")
         if len(self._peers) % 2 == 0:
@@ -182,6 +183,8 @@ class _Plan:
         }
         peers = {host: self._peer(host, steps, guard) for host in self._peers if host in self._seen}
         rules = self._cloud.get("rules", {})
+        if is_dry_run:
+            clusters.check_dry_run(steps, [host for host, state in self._seen.items() if not state["version"]])
         return package | steps | {
             "secrets": str(self._secrets),
             "has_permits": is_recent,

@@ -40,9 +40,10 @@ options:
       - C(spare) is the first step of C(restarted), before a package restarts the services.
       - C(healthy) only waits. It returns the C(units), a peer's C(cluster), and the machine's C(turn) in an upgrade.
       - C(reachable) waits until C(url) responds.
+      - C(drained) waits until a gateway has no pending or parked writes.
     type: str
     required: true
-    choices: [checked, restarted, spare, healthy, reachable]
+    choices: [checked, restarted, spare, healthy, reachable, drained]
   url:
     description: The health check behind a proxy.
     type: str
@@ -57,7 +58,7 @@ options:
     default: 0
 """
 
-STATES = ("checked", "restarted", "spare", "healthy", "reachable")
+STATES = ("checked", "restarted", "spare", "healthy", "reachable", "drained")
 SANDBOX = "/etc/systemd/system/zonegw.service.d/stores.conf"
 UNITS = ("raftreg@*", "raftreg-observer@*", "zonegw", "zonegw-witness")
 # Longer than an election, for which a check may wait.
@@ -142,7 +143,15 @@ class Service:
             self._earlier_errors.unlink()
 
     def await_response(self, url: str, wait_s: int) -> None:
-        _wait(lambda: self._get(url), wait_s)
+        _wait(lambda: self._get(url, "; check HAProxy (`journalctl -u haproxy`) and raftreg_zone_address"), wait_s)
+
+    def require_drained(self) -> None:
+        status = json.loads(self._get(f"{self._own_url()}/zonegw/v1/status"))
+        if status["queue_depth"] or status["parked"]:
+            raise Unhealthy(
+                f"it has {status['queue_depth']} pending and {status['parked']} parked writes, which the registry "
+                "lacks. Read `zonegw status` and `zonegw parked list`, or give them up: -e raftreg_accept_loss=true"
+            )
 
     def _require_health(self) -> None:
         self._require_ready()
@@ -190,8 +199,8 @@ class Service:
     def _require_others(self) -> None:
         if self.is_peer:
             self.status = json.loads(self._get(f"{self._own_url()}/registry/v1/status"))
-            for voter in json.loads(self._get(f"{self._own_url()}/registry/v1/voters"))["voters"].values():
-                self._get(f"{voter['api']}/readyz")
+            for name, voter in json.loads(self._get(f"{self._own_url()}/registry/v1/voters"))["voters"].items():
+                self._get(f"{voter['api']}/readyz", f"; first repair or replace the peer {name}")
         elif self.unit == "zonegw":
             self.status = json.loads(self._get(f"{self._own_url()}/zonegw/v1/status"))
             if (group := self.status.get("group")) is None:
@@ -210,7 +219,7 @@ class Service:
         table = self._settings()["api" if self.is_peer else "images"]
         return f"{'https' if self.is_peer or 'tls_cert' in table else 'http'}://{table['listen']}"
 
-    def _get(self, url: str) -> bytes:
+    def _get(self, url: str, advice: str = "") -> bytes:
         # A certificate need not name the address that its owner listens on, and nothing secret is sent.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -228,7 +237,7 @@ class Service:
             lines = [line for line in error.read().decode(errors="replace").splitlines() if not line.startswith("[+]")]
             raise Unhealthy(f"{url} returns {error.code}: {'; '.join(lines)}") from None
         except (OSError, http.client.HTTPException) as error:
-            raise Unhealthy(f"{url} does not answer: {getattr(error, 'reason', error)}") from None
+            raise Unhealthy(f"{url} does not answer: {getattr(error, 'reason', error)}{advice}") from None
 
 
 def _run(*command: str) -> str:
@@ -257,6 +266,29 @@ def _units() -> list[str]:
     return sorted({line.split()[0].removesuffix(".service") for line in (*running, *enabled)})
 
 
+def _bring_about(service: Service, given: dict[str, Any], is_dry_run: bool) -> dict[str, bool]:
+    state, wait_s = given["state"], given["wait_s"]
+    if state == "healthy":
+        service.await_health(wait_s)
+        service.require_listed_group()
+    elif state == "reachable":
+        service.await_response(given["url"], wait_s)
+    elif state == "drained":
+        _wait(service.require_drained, wait_s)
+    elif state == "spare" and not is_dry_run:
+        service.prepare_restart(wait_s)
+    elif state == "restarted" and not is_dry_run:
+        service.restart(wait_s)
+    elif state == "checked" and service.is_outdated(given["read_at_start"]):
+        service.check()
+        if service.process:
+            return {"needs_restart": True}
+        if not is_dry_run:
+            service.take_next()
+        return {"changed": True}
+    return {"changed": state == "restarted"}
+
+
 def main() -> None:
     module = AnsibleModule(
         {
@@ -272,23 +304,7 @@ def main() -> None:
         module.fail_json(msg="No peer or gateway is enabled or runs on this machine.")
     for service in services:
         try:
-            if given["state"] == "healthy":
-                service.await_health(given["wait_s"])
-                service.require_listed_group()
-            elif given["state"] == "reachable":
-                service.await_response(given["url"], given["wait_s"])
-            elif given["state"] == "spare":
-                if not module.check_mode:
-                    service.prepare_restart(given["wait_s"])
-            elif given["state"] == "restarted":
-                result["changed"] = True
-                if not module.check_mode:
-                    service.restart(given["wait_s"])
-            elif service.is_outdated(given["read_at_start"]):
-                service.check()
-                result["needs_restart" if service.process else "changed"] = True
-                if result["changed"] and not module.check_mode:
-                    service.take_next()
+            result |= _bring_about(service, given, module.check_mode)
         except (Unhealthy, OSError, tomllib.TOMLDecodeError) as reason:
             module.fail_json(msg=f"{service.unit}: {reason}. See `journalctl -u {service.unit}` on this machine.")
         for name, error in service.errors.items():

@@ -88,6 +88,19 @@ def plan(
     }
 
 
+def check_dry_run(steps: Mapping[str, Any], without_package: list[str]) -> None:
+    """--check can't follow steps on which later tasks depend, so it ends with their list."""
+    voters = steps["voters"]
+    tasks = {
+        "install the package on": without_package,
+        "restore or bootstrap a cluster on": sorted({member["host"] for member in steps["beginning"]}),
+        "add the peer": voters["joining"],
+        "remove the peer": voters["displaced"] + voters["leaving"],
+    }
+    if planned := "; ".join(f"{task} {', '.join(names)}" for task, names in tasks.items() if names):
+        raise Refused(f"--check can't go further than the plan, which is to {planned}.")
+
+
 def _beginning(machines: list[Machine], unit: str, directory: str, *, has_permit: bool) -> list[dict[str, Any]]:
     first = min(machine.name for machine in machines)
     return [

@@ -86,8 +86,8 @@ def _change(peers: Sequence[Member], registry: Registry) -> Voters:
         if peer.has_data:
             raise Refused(
                 f"{peer.name} has data, but the registry has only {_in_words(members)}. If its address has changed, "
-                f"run `raftreg peer move`. If it was removed, delete its line; or move /var/lib/raftreg/{peer.name} "
-                "away to add it again."
+                f"run `raftreg peer move`. To add it as a new peer, stop it and move /var/lib/raftreg/{peer.name} "
+                "away. Otherwise delete its line."
             )
     displaced = [name for name in gone if any(peer.name == name or peer.address == members[name] for peer in new)]
     if running := sorted(registry.running & set(displaced)):

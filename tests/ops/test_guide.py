@@ -20,10 +20,12 @@ ALL_PAGES = sorted(str(page.relative_to(PAGES)) for page in PAGES.rglob("*.md"))
 
 @pytest.fixture(scope="module")
 def runs() -> list[list[str]]:
-    """The page and the headings of each call of `Guide.run` in the tests."""
+    """The page and the headings of each call of `Guide.run` in the tests, and of `follow` in the containers' run."""
     sources = [text for file in (ROOT / "tests").rglob("*.py") if '.md"' in (text := file.read_text())]
     calls = [node for text in sources for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]
-    return [
+    steps = "".join(file.read_text() for file in (ROOT / "ops/soak/containers").glob("*.py"))
+    in_containers = [["kubernetes.md", heading] for heading in re.findall(r'\bfollow\(shell, "(.+?)"', steps)]
+    return in_containers + [
         [str(argument.value) if isinstance(argument, ast.Constant) else "?" for argument in call.args]
         for call in calls
         if isinstance(call.func, ast.Attribute) and call.func.attr == "run" and call.args

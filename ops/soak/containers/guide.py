@@ -18,8 +18,9 @@ _DRAIN = """echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"
 
 def install(shell: Shell) -> None:
     write_examples(shell)
-    for heading in ("Push the image", "Install the registry", "Install a zone"):
-        follow(shell, heading)
+    follow(shell, "Push the image")
+    follow(shell, "Install the registry")
+    follow(shell, "Install a zone")
     _nothing_is_lost(shell)
     # A container has its own user and key, and can't change the image or its configuration.
     peer = "kubectl --context hub exec hub-registry-1 --"

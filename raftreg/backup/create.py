@@ -47,14 +47,30 @@ class NoRoom(BackupError):
     """The target disk has too little space; the partial backup was deleted."""
 
 
-def create(settings: PeerConfig, file: Path, *, now_us: int | None = None, progress: Progress = no_progress) -> Label:
+def create(
+    settings: PeerConfig,
+    file: Path,
+    *,
+    now_us: int | None = None,
+    progress: Progress = no_progress,
+    on_complete: Callable[[Label], None] = lambda _label: None,
+) -> Label:
     """Copy the state of a peer, which may be running, into `file`. This pins pages of the database for at most
-    `snapshot_reader_max_s`. `progress` gets numbers of rows, then of archive files.
+    `snapshot_reader_max_s`. `progress` gets numbers of rows, then of archive files. `on_complete` is called when the
+    file is complete, and again by the repetition of a command that was killed meanwhile.
 
     Raises BackupError, StoreError, OSError (including TimeoutError); then no file is left.
     """
     until_committed(settings.data_dir, settings.name, settings.limits)
-    return create_at(settings.data_dir, settings.name, settings.limits, file, now_us=now_us, progress=progress)
+    return create_at(
+        settings.data_dir,
+        settings.name,
+        settings.limits,
+        file,
+        now_us=now_us,
+        progress=progress,
+        on_complete=on_complete,
+    )
 
 
 def until_committed(data_dir: Path, name: str, limits: Limits) -> None:
@@ -85,6 +101,7 @@ def create_at(
     progress: Progress = no_progress,
     go_on: Callable[[], bool] = lambda: True,
     folder: Folder | None = None,
+    on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
     """The same without a configuration. With a `folder`, the archive files go there, and stay after a failure.
 
@@ -93,8 +110,9 @@ def create_at(
     partial = partial_of(file)
     if file.exists():
         if partial.exists() and partial.samefile(file):
+            on_complete(label := read_label(file))
             partial.unlink()  # what was left to do when this command was interrupted
-            return read_label(file)
+            return label
         raise BackupError(f"{file} exists already; a backup is never overwritten. Choose another name")
     if not file.parent.is_dir():
         raise BackupError(f"{file.parent} is not a directory; make it, or choose another one")
@@ -127,6 +145,7 @@ def create_at(
             label = replace(label, archive_bytes=output.tell() - start, archive_missing=len(missing))
             writer.finish(label)
         _publish(partial, file)
+        on_complete(label)
     except DamagedRecord as damage:
         raise BackupError(f"{name} is damaged ({damage}): take the backup from another peer") from damage
     finally:

@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+from raftreg.storage.identity import DATA, store_path
 
 # Weekly backups suffice. The alert RegistryNoBackup, the dashboard and the console have this number too.
 RECENT_DAYS = 8
@@ -20,10 +21,14 @@ _NOTE = "last-backup"
 
 def note(data_dir: Path, cluster_id: str, created_us: int) -> None:
     """The peer can read the note even if root has written it. Raises OSError."""
-    with tempfile.NamedTemporaryFile("w", dir=data_dir, prefix=f".{_NOTE}.", delete=False) as file:
-        os.fchmod(file.fileno(), 0o644)
+    unfinished = data_dir / f".{_NOTE}.new"
+    unfinished.unlink(missing_ok=True)
+    with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
+        if os.geteuid() == 0:
+            owner = (store_path(data_dir) / DATA).stat()
+            os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
         file.write(f"{cluster_id} {created_us}\n")
-    Path(file.name).replace(data_dir / _NOTE)
+    unfinished.replace(data_dir / _NOTE)
 
 
 def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -> float | None:

@@ -58,12 +58,15 @@ def add(commands: Commands) -> None:
 
 def _create(arguments: argparse.Namespace) -> int:
     settings = config.load(config_path(arguments))
+
+    def note(label: Label) -> None:
+        try:
+            newest.note(settings.data_dir, label.cluster_id, label.created_us)
+        except OSError as error:
+            print(f"raftreg: warning: `raftreg status` won't know of this backup: {error}", file=sys.stderr)
+
     with bar(f"backup to {arguments.file}") as progress:
-        label = backup.create(settings, arguments.file, progress=progress)
-    try:
-        newest.note(settings.data_dir, label.cluster_id, label.created_us)
-    except OSError as error:
-        print(f"raftreg: warning: `raftreg status` won't know of this backup: {error}", file=sys.stderr)
+        label = backup.create(settings, arguments.file, progress=progress, on_complete=note)
     return print_result(arguments, vars(label), f"{arguments.file} has {described(label)}")
 
 

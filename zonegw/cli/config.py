@@ -15,7 +15,7 @@ from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
 from raftreg.service.typed_values import size_in_words
 from raftreg.storage.empty_disk import has_begun_to_wait
-from zonegw.cli import keys, store_changes
+from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.images_tls import server_context
@@ -39,6 +39,8 @@ def add(commands: Commands) -> None:
 
 
 def _check(arguments: argparse.Namespace) -> int:
+    from zonegw.cli import store_changes  # it imports the stores' clients, which would slow every command
+
     file = config_file(arguments)
     with mistakes.printed("zonegw") as warnings:
         chosen = configured_peer(arguments)

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, TypedDict, cast
 
 from raftreg import errors
-from raftreg.client.requests import Document, Requests, new_key, path_of
+from raftreg.client.ids import IdRequests
+from raftreg.client.requests import Document, new_key, path_of
 from raftreg.moved import deprecated
 from raftreg.protocol import wire
 from raftreg.state.schema import (
@@ -42,7 +43,7 @@ class ImagePage(TypedDict):
     next: int | None
 
 
-class ImageRequests(Requests):
+class ImageRequests(IdRequests):
     """The methods of `Client` for images."""
 
     async def create_image(self, *, key: str | None = None, **fields: Any) -> Image:
@@ -124,11 +125,6 @@ class ImageRequests(Requests):
         path = path_of("zones", zone, "deletions")
         answer = await self.request("POST", path, body={"numbers": list(numbers)}, safe=True)
         return int(answer["confirmed"])
-
-    async def allocate_ids(self, count: int = 1, *, key: str | None = None) -> tuple[int, int]:
-        """Issue image numbers to the caller only; return the first and the last."""
-        ok = await self.request("POST", "ids", body={"count": count}, key=key or new_key())
-        return ok["first"], ok["last"]
 
     async def batch(
         self, operations: Sequence[Mapping[str, Any]], *, atomic: bool = False, key: str | None = None

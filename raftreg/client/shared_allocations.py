@@ -1,0 +1,120 @@
+"""Lets concurrent allocations of IDs share one request.
+
+One request is in flight at a time, and the callers that arrive meanwhile share the next. A caller never joins a request
+that was sent: its IDs may be lower than those that another client has received since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from raftreg import errors
+from raftreg.state.commands import IDS_PER_COMMAND_MAX
+
+_COUNT_MAX = IDS_PER_COMMAND_MAX // 16  # of a caller that shares: larger counts would make the others wait
+_UNKNOWN = "an allocation that several callers shared got no response; call again, which only leaves a gap in the IDs"
+
+_Range = tuple[int, int]
+_Caller = tuple[int, float, asyncio.Future[_Range]]  # count, deadline, result
+
+
+class SharedAllocations:
+    """Combines the allocations of one client. `send(count, deadline_s)` makes a request with a new idempotency key."""
+
+    def __init__(self, send: Callable[[int, float], Coroutine[Any, Any, _Range]]) -> None:
+        self._send = send
+        self._is_busy = False
+        self._waiting: deque[_Caller] = deque()
+        self._request: asyncio.Task[_Range] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def allocate(self, count: int, deadline_s: float) -> _Range:
+        """Return the first and the last of `count` IDs. An invalid or large count gets a request of its own."""
+        if type(count) is not int or not 0 < count <= _COUNT_MAX:
+            return await self._send(count, deadline_s)
+        if self._is_busy:
+            result: asyncio.Future[_Range] = asyncio.get_running_loop().create_future()
+            self._waiting.append((count, time.monotonic() + deadline_s, result))
+            return await result
+        self._is_busy = True
+        try:
+            return await self._send(count, deadline_s)
+        finally:
+            self._pass_on(1)
+
+    def close(self) -> None:
+        """End the calls that wait for a shared request."""
+        while self._waiting:
+            if not (result := self._waiting.popleft()[2]).done():
+                result.set_exception(_not_sent("the client was closed"))
+        if self._request is not None:
+            self._request.cancel()
+
+    def _pass_on(self, served: int) -> None:
+        """A request has ended. Its callers get one loop iteration to join the next, unless there is only one caller."""
+        self._is_busy = served > 1 or bool(self._waiting)
+        if self._is_busy:
+            asyncio.get_running_loop().call_soon(self._send_waiting)
+
+    def _send_waiting(self) -> None:
+        callers, total, now = deque[_Caller](), 0, time.monotonic()
+        while self._waiting and total + self._waiting[0][0] <= IDS_PER_COMMAND_MAX:
+            count, deadline, result = caller = self._waiting.popleft()
+            if result.done():  # cancelled
+                continue
+            if deadline <= now:
+                result.set_exception(_not_sent("no response in time"))
+            else:
+                callers.append(caller)
+                total += count
+        if not callers:
+            self._is_busy = False
+            return
+        self._request = asyncio.create_task(self._send(total, callers[-1][1] - now))
+        self._request.add_done_callback(partial(self._distribute, callers))
+        self._expire(callers)
+
+    def _expire(self, callers: deque[_Caller]) -> None:
+        """End each call at its own deadline. The request lasts until the deadline of its last caller."""
+        now = time.monotonic()
+        while callers and callers[0][1] <= now:
+            _, _, result = callers.popleft()
+            if not result.done():
+                result.set_exception(errors.OutcomeUnknown(_UNKNOWN))
+        if callers:
+            self._timer = asyncio.get_running_loop().call_later(callers[0][1] - now, self._expire, callers)
+
+    def _distribute(self, callers: deque[_Caller], request: asyncio.Task[_Range]) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        error = errors.OutcomeUnknown(_UNKNOWN) if request.cancelled() else request.exception()
+        first = 0 if error else request.result()[0]
+        for count, _, result in callers:
+            if result.done():
+                continue
+            if error:
+                result.set_exception(_without_key(error))
+            else:
+                result.set_result((first, first + count - 1))
+                first += count
+        self._pass_on(len(callers))
+
+
+def _not_sent(reason: str) -> errors.Unreachable:
+    error = errors.Unreachable(f"the allocation waited for an earlier one, and was not sent: {reason}")
+    error.definite = True
+    return error
+
+
+def _without_key(error: BaseException) -> BaseException:
+    """Return the error for one caller. Callers that repeated the shared idempotency key would get the same IDs."""
+    if not isinstance(error, errors.RegistryError):
+        return error
+    if "key" in error.details:
+        return errors.OutcomeUnknown(_UNKNOWN)
+    return errors.from_fields(error.to_wire()["error"], error.http_status)

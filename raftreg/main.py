@@ -36,7 +36,7 @@ from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
-from raftreg.offline import declared
+from raftreg.offline import declared, last_epoch
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_lost, count_servers, count_zones
@@ -143,6 +143,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
+    last_epoch.note(config.data_dir, identity)
     ids = IdForecast(peer.reads.view)
     peer.on_apply(ids.sample)
     peer.on_apply(RevocationWatch(peer).check)

@@ -59,7 +59,7 @@ def _apply_again(ctx: Any, command: Any, session: Any) -> Any:
     return {"sequence": command["sequence"], "result": sessions._perform(ctx, command["payload"], session)}
 
 
-def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int) -> bytes:
+def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int, _age_us: int = 0) -> bytes:
     """Continue a little above the numbers that this state knows."""
     return begin_epoch_entry(epoch, 1, now_us)
 

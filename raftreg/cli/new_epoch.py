@@ -9,8 +9,10 @@ import time
 from collections.abc import Sequence
 
 from raftreg.cli import peer
-from raftreg.offline import init, recovery, voter_change
+from raftreg.cli.connection import print_warnings
+from raftreg.offline import init, last_epoch, recovery, voter_change
 from raftreg.offline.init import InitError, PlannedPeer
+from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured, StoredPeer
 
@@ -26,7 +28,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "numbers of 13 digits or more",
     )
     parser.add_argument(
-        "--epoch", type=int, metavar="N", help="the new epoch, if the cluster had later epochs than the backup"
+        "--epoch",
+        type=int,
+        metavar="N",
+        help="the new epoch, if the cluster had later epochs than these peers have run in",
     )
     parser.add_argument("--yes", action="store_true", help="accept the losses without a question")
     parser.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
@@ -44,6 +49,39 @@ def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedP
             raise InitError(f"--peer must also list {first.settings.name}, which has the state")
 
 
+def announce(
+    arguments: argparse.Namespace, peers: Sequence[Configured], cluster_id: str, stored: int, next_id: int
+) -> int:
+    """Return the epoch that follows a state of epoch `stored`, and print what it means for IDs. Raises InitError."""
+    noted = max(last_epoch.read(configured.settings.data_dir, cluster_id) for configured in peers)
+    epoch = recovery.new_epoch(stored, next_id, arguments.epoch, noted)
+    recovery.begin_epoch_entry(epoch, arguments.id_floor, now_us())  # refuses bad values before the question
+    _announce_ids(epoch, next_id, arguments.id_floor)
+    print(
+        f"  the new epoch is {epoch}; if the cluster ever had that epoch or a later one, use a higher one with "
+        "--epoch: otherwise IDs may go back, and gateways of that epoch can't connect"
+    )
+    if epoch <= noted:
+        print_warnings([f"epoch {noted} has run here already, so IDs may go back: leave out --epoch {epoch}"])
+    elif noted > stored and arguments.id_floor is not None:
+        print_warnings([f"epoch {noted} has run here since: IDs go back unless --id-floor is above its IDs too"])
+    return epoch
+
+
+def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
+    lowest = next_id + EPOCH_IDS_SKIPPED
+    start = max(lowest, id_floor or (epoch - 1) * EPOCH_IDS)
+    print(f"  IDs and image numbers continue above {start - 1 if id_floor else start}")
+    if next_id < 2**31 <= start + EPOCH_IDS_SKIPPED:  # uncertain log entries skip as many again
+        print(
+            f"  they {'leave' if start >= 2**31 else 'may leave'} the 32-bit range for good. If clients need that "
+            "range (Images API v1), use --id-floor N, with N just above all IDs that were ever issued"
+        )
+    if id_floor is not None and id_floor < lowest:
+        reason = f"the next ID was {next_id}, and a lost ID block may have taken {EPOCH_IDS_SKIPPED} from there"
+        print_warnings([f"--id-floor {id_floor} is too low, so IDs continue at {lowest} or above: {reason}"])
+
+
 def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
     """Ask for the cluster's ID, unless there is --yes. Raises InitError."""
     if arguments.yes:
@@ -59,6 +97,7 @@ def resumed(arguments: argparse.Namespace, found: StoredPeer) -> Identity:
     print(f"{found.identity.peer} was recovered already, and has not been started since")
     if arguments.id_floor is not None:
         recovery.renumber(found, arguments.id_floor, now_us())
+        _announce_ids(found.identity.epoch, recovery.head_of(found).next_id, arguments.id_floor)
     return found.identity
 
 

@@ -54,8 +54,8 @@ def _recover(arguments: argparse.Namespace) -> int:
         if arguments.directory is None:
             raise InitError("--from-backup needs DIR, the directory of the peer that gets the state")
         return restore(arguments, arguments.from_backup, [arguments.directory])
-    if arguments.directory is not None or arguments.epoch is not None:
-        raise InitError("DIR and --epoch are for --from-backup only")
+    if arguments.directory is not None:
+        raise InitError("DIR is for --from-backup only")
     peers = [init.parse_peer(text) for text in arguments.peer]
     survivor = stored_peer.configured(arguments.from_survivor)
     new_epoch.check(arguments, survivor, peers)
@@ -65,18 +65,16 @@ def _recover(arguments: argparse.Namespace) -> int:
 
 def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers: list[PlannedPeer]) -> Identity:
     found = recovery.survivor(configured)
-    if recovery.is_begun(found, [peer.name for peer in peers]):
+    if recovery.is_begun(found, [peer.name for peer in peers]) and arguments.epoch in (None, found.identity.epoch):
         return new_epoch.resumed(arguments, found)
     if not arguments.offline:
         recovery.refuse_answering(
             configured.settings, [address for at in found.addresses.values() for address in at if address]
         )
     print(f"epoch {found.identity.epoch} of cluster {found.identity.cluster_id} ends here:")
-    for line in recovery.losses(found) + recovery.wrong_clock(recovery.latest_us(found), new_epoch.now_us()):
+    head = recovery.head_of(found)
+    for line in recovery.losses(found) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
         print(f"  {line}")
-    if arguments.id_floor is None:
-        print(
-            "  new images get numbers of 13 digits. If clients know only numbers below 2^31 (API v1), add --id-floor N"
-        )
+    epoch = new_epoch.announce(arguments, [configured], found.identity.cluster_id, found.identity.epoch, head.next_id)
     new_epoch.confirm(arguments, found.identity.cluster_id)
-    return recovery.from_survivor(configured, id_floor=arguments.id_floor, now_us=new_epoch.now_us())
+    return recovery.from_survivor(configured, id_floor=arguments.id_floor, now_us=new_epoch.now_us(), epoch=epoch)

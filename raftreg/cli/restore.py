@@ -7,14 +7,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftreg import stored_peer
-from raftreg.backup.file import Backup, Label
+from raftreg.backup.file import Backup
 from raftreg.cli import new_epoch
 from raftreg.cli.backup import verdict, verified
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
 from raftreg.offline import init, recovery
 from raftreg.offline.init import InitError
-from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured
 
@@ -25,7 +24,7 @@ other machines, list all voters with --peer, including those in DIR. The command
 next to the first DIR, and prints what to run on each machine.
 
 Writes that the registry acknowledged after the backup are lost, except those that gateways can send again. The command
-prints this and asks before it changes anything. Image numbers continue in a range that no other epoch uses, or at
+prints this and asks before it changes anything. IDs continue above those of all earlier epochs, or at
 --id-floor. Peers of older epochs can't join; gateways and other consumers resync automatically. If the command is
 interrupted, run it again.
 """
@@ -107,7 +106,6 @@ def _first(
                 "store away"
             )
     label, rows, lacking = verified(file)
-    epoch = recovery.new_epoch(label, arguments.epoch)
     if not arguments.offline:
         recovery.refuse_answering(first.settings)
     print(verdict(file, label, rows, lacking))
@@ -115,23 +113,23 @@ def _first(
         print(
             f"  {', '.join(unknown)} voted too, at addresses that {first.file} doesn't name: stop them for good first"
         )
-    for line in losses(label, epoch, arguments.id_floor) + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
+    for line in losses() + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
         print(f"  {line}")
+    epoch = new_epoch.announce(arguments, (first, *others), label.cluster_id, label.epoch, label.next_id)
     new_epoch.confirm(arguments, label.cluster_id)
     with bar(f"restoring to {first.settings.data_dir}") as progress:
         return recovery.from_backup(
             first,
             file,
-            epoch=arguments.epoch,
+            epoch=epoch,
             id_floor=arguments.id_floor,
             now_us=new_epoch.now_us(),
             progress=progress,
         )
 
 
-def losses(label: Label, epoch: int, id_floor: int | None) -> list[str]:
+def losses() -> list[str]:
     """Return the consequences of a restore, as sentences."""
-    number = max(label.next_id + EPOCH_IDS_SKIPPED, id_floor or (epoch - 1) * EPOCH_IDS)
     return [
         "what the registry acknowledged after that time is lost: later images are missing, and later changes and "
         "deletions are undone",
@@ -141,8 +139,4 @@ def losses(label: Label, epoch: int, id_floor: int | None) -> list[str]:
         "zones of release 0.4.0 or later retain the images that the backup lacks, and still serve them. Those of a "
         "lost zone are registered again when you retire that zone. Images whose deletion is undone may have no data",
         recovery.LOST_REVOCATIONS,
-        f"image numbers continue above {number}. For clients that know only numbers below 2^31 (Images API v1), use "
-        "--id-floor N with a number above all that were ever issued",
-        f"the new epoch is {epoch}; if the cluster ever had that epoch before, use a higher one with --epoch: "
-        "otherwise gateways of that epoch can't connect",
     ]

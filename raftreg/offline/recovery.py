@@ -14,6 +14,7 @@ command again completes an interrupted change.
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 from collections.abc import Sequence
 from contextlib import closing
@@ -50,13 +51,26 @@ LOST_REVOCATIONS = (
     "Check `raftreg certificate list` afterwards, and revoke again what it lacks"
 )
 _COMMIT_ROWS = 50_000  # rows between two commits, which bounds the memory for changed pages
+_HOUR_US = 3600 * 1_000_000
+_AGE_MAX_H = 100 * 365 * 24  # a greater age of a backup means that a clock is wrong
 
 
-def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int) -> bytes:
+def id_offset(age_us: int) -> int:
+    """Where an epoch begins in its range of IDs, by the age of the state from which it begins.
+
+    This orders two restores of a backup that choose the same epoch. The offset grows by 1.6 * 10^11 / (age + 1 h): by
+    1.7 million a second for a backup of yesterday. If the clock is evidently wrong, it is random.
+    """
+    if not 0 < age_us < _AGE_MAX_H * _HOUR_US:
+        return secrets.randbelow(EPOCH_IDS // 2)
+    return int(EPOCH_IDS // 2 * math.log1p(age_us / _HOUR_US) / math.log1p(_AGE_MAX_H))
+
+
+def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int, age_us: int = 0) -> bytes:
     """The log entry with which an epoch begins. Raises InitError if the registry would refuse it."""
     command: dict[str, Any] = {"op": "begin_epoch", "epoch": epoch}
     if id_floor is None:
-        command["id_offset"] = secrets.randbelow(EPOCH_IDS // 2)
+        command["id_offset"] = id_offset(age_us)
     else:
         command["id_floor"] = id_floor
     try:
@@ -64,6 +78,11 @@ def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int) -> bytes:
     except Invalid as invalid:
         raise InitError(f"the new epoch can't begin: {invalid}") from None
     return regular_entry(msgpack.packb([ENTRY_VERSION, now_us, [command]]))
+
+
+def _floor_before(epoch: int, id_floor: int | None) -> int | None:
+    """The floor for the uncertain entries before `epoch`. If `id_floor` lies above their range, they use that range."""
+    return id_floor if id_floor is not None and id_floor < (epoch - 1) * EPOCH_IDS else None
 
 
 def wrong_clock(latest_us: int, now_us: int) -> list[str]:
@@ -74,10 +93,10 @@ def wrong_clock(latest_us: int, now_us: int) -> list[str]:
     return [f"the registry's dates go back by {behind_s} s, to this machine's clock. If that is wrong, set it first"]
 
 
-def latest_us(found: StoredPeer) -> int:
-    """The date of the last entry that a survivor has applied."""
+def head_of(found: StoredPeer) -> tables.Head:
+    """The counters and the date of what a stopped peer has applied."""
     with stored_peer.opened(found.settings) as store:
-        return tables.read_head(store.view()).time_us
+        return tables.read_head(store.view())
 
 
 def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
@@ -174,8 +193,7 @@ def _begins(entry: bytes, epoch: int) -> bool:
 
 def is_from(found: StoredPeer, label: Label, epoch: int | None) -> bool:
     """Whether this store was made from the backup with that label, for `epoch` (None: any), and not started since."""
-    with stored_peer.opened(found.settings) as store:
-        head = tables.read_head(store.view())
+    head = head_of(found)
     state = head.applied, head.revision, head.next_id
     return state == (label.log_index, label.revision, label.next_id) and epoch in (None, found.identity.epoch)
 
@@ -190,21 +208,26 @@ def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
                 (at for at in (owner.identity.epoch - 1, owner.identity.epoch) if _begins(entry.command, at)), 0
             )
             date_us = _date_us(entry.command, now_us)
-            command = begin_epoch_entry(epoch, id_floor, date_us) if epoch else entry.command
+            floor = id_floor if epoch == owner.identity.epoch else _floor_before(owner.identity.epoch, id_floor)
+            command = begin_epoch_entry(epoch, floor, date_us) if epoch else entry.command
             owner.put_log(entry.log_index, entry.term, command)
         owner.commit()
 
 
-def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int) -> Identity:
+def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, epoch: int | None = None) -> Identity:
     """Make a survivor the only voter of a new epoch, with everything that its log holds."""
     with stored_peer.writable(configured.settings) as owner:
-        begin_epoch(owner, owner.identity.epoch + EPOCH_STEP, id_floor=id_floor, now_us=now_us)
+        head = tables.read_head(owner.view())
+        begun = new_epoch(owner.identity.epoch, head.next_id, epoch)
+        begin_epoch(owner, begun, id_floor=id_floor, now_us=now_us, age_us=now_us - head.time_us)
         identity = owner.identity
         owner.commit()
     return identity
 
 
-def begin_epoch(owner: Store, epoch: int, *, id_floor: int | None, now_us: int, others: Sequence[str] = ()) -> None:
+def begin_epoch(
+    owner: Store, epoch: int, *, id_floor: int | None, now_us: int, age_us: int = 0, others: Sequence[str] = ()
+) -> None:
     """Make a stopped peer the only voter of `epoch`. Uncertain entries get the one before. The other voters, and
     `others`, count as removed: their certificates are no longer valid. The caller commits."""
     incarnation = owner.identity.incarnation
@@ -212,11 +235,11 @@ def begin_epoch(owner: Store, epoch: int, *, id_floor: int | None, now_us: int, 
     own = members.members.get(before.peer)
     committed = max(owner.commit_index(), machine.applied_index(owner.view()))
     uncertain = [entry.command for entry in owner.log_after(committed)]
-    commands = [*uncertain, begin_epoch_entry(epoch, id_floor, now_us)]
+    commands = [*uncertain, begin_epoch_entry(epoch, id_floor, now_us, age_us)]
     first = next((command for command in uncertain if command.startswith(regular_entry(b""))), None)
     if first is not None:
         # With a date of its own, the epoch of these entries would make the registry's time go there and back.
-        commands.insert(0, begin_epoch_entry(epoch - 1, id_floor, _date_us(first, now_us)))
+        commands.insert(0, begin_epoch_entry(epoch - 1, _floor_before(epoch, id_floor), _date_us(first, now_us)))
     owner.put_identity(
         replace(
             before,
@@ -267,7 +290,7 @@ def from_backup(
             f"{settings.data_dir} has a store, which may be newer than the backup. Move it away if you are sure"
         )
     with Backup(file, progress) as backup:
-        begun = new_epoch(backup.label, epoch)
+        begun = new_epoch(backup.label.epoch, backup.label.next_id, epoch)
         with new_store(settings.data_dir) as unfinished:
             identity = _restored(settings, unfinished, backup, begun, id_floor, now_us)
             for name, data in chain(backup.archived(), files_beside(file, progress)):
@@ -276,13 +299,13 @@ def from_backup(
             return identity
 
 
-def new_epoch(label: Label, wanted: int | None) -> int:
-    """The epoch to begin: `wanted`, by default the next one. Raises InitError."""
-    least = label.epoch + EPOCH_STEP
-    epoch = wanted if wanted is not None else least
-    if epoch < least:
-        raise InitError(f"the backup is of epoch {label.epoch}; --epoch must be {least} or higher")
-    return epoch
+def new_epoch(stored: int, next_id: int, wanted: int | None, noted: int = 1) -> int:
+    """The epoch to begin: `wanted`, by default the next after those `stored` and `noted`. Raises InitError."""
+    # In the first release, --id-floor could lead into the range of a later epoch.
+    least = max(stored, next_id // EPOCH_IDS) + EPOCH_STEP
+    if wanted is not None and wanted < least:
+        raise InitError(f"the backup or survivor is of epoch {stored}; --epoch must be {least} or higher")
+    return wanted or max(least, noted + EPOCH_STEP)
 
 
 def _restored(
@@ -299,7 +322,9 @@ def _restored(
     )
     with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as owner:
         _install(owner, backup)
-        begin_epoch(owner, epoch, id_floor=id_floor, now_us=now_us, others=label.voters)
+        begin_epoch(
+            owner, epoch, id_floor=id_floor, now_us=now_us, age_us=now_us - label.created_us, others=label.voters
+        )
         owner.commit()
         return owner.identity
 

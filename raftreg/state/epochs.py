@@ -3,8 +3,7 @@
 The epoch before may have had changes that this state lacks. Therefore:
 - Image numbers continue in a range that only this epoch uses, so it doesn't matter how far the epochs before got. The
   epoch's number alone doesn't identify it: the same backup can be restored twice as epoch 2. Therefore the first number
-  is at a random place in the range, which the command brings along. If both epochs issue a million numbers, the chance
-  that any of them are equal is one in a million.
+  is at a place in the range that the command brings along (`raftreg.offline.recovery.id_offset`).
 - The skipped numbers are never issued here. Only a gateway that sends an image of an older epoch again may use its
   number (`raftreg.state.numbers`).
 - Live ID blocks stay live, and sessions stay open. When a gateway opens its session again, it goes back to the last

@@ -173,7 +173,7 @@ def test_recover_refuses_what_would_lose_more_than_it_must(
     refused("has never been started", "--from-survivor", directory / "b")
     refused("--peer must also list a", "--from-survivor", survivor, *arguments_of(directory, "b"))
     refused("has a store", "--from-backup", "nowhere", survivor)
-    refused("--epoch are for --from-backup", "--from-survivor", survivor, "--epoch", 7)
+    refused("DIR is for --from-backup", "--from-survivor", survivor, survivor)
     refused("1 or more", "--from-survivor", survivor, "--id-floor", 0)
     host, port = config.load(survivor).raft_peers["b"].split(":")
     with socket.create_server((host, int(port))):

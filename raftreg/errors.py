@@ -6,7 +6,8 @@
     ├── NotFound 404 ── ImageNotFound, ImageDeleted
     ├── Conflict 409 ── UuidTaken, NumberTaken, BlockNotHeld, SequenceGap, SessionDiverged, SessionFenced,
     │                   WritesLost, EpochUnknown, IdFloorTooHigh, IdempotencyMismatch, AtomicRefused,
-    │                   LevelNotInForce, LevelHeldBack, GatewayTooOld, ZoneLive, ZoneRetired
+    │                   LevelNotInForce, LevelHeldBack, GatewayTooOld, ZoneLive, ZoneRetired, WrongCluster,
+    │                   IdsWentBack
     ├── Gone 410 ── Compacted, WrongEpoch
     ├── TooLarge 413 ── QuotaExceeded
     ├── TooManyRequests 429
@@ -197,6 +198,18 @@ class ZoneRetired(Conflict):
     """The request names a retired zone, which can't get anything new."""
 
     code = "zone_retired"
+
+
+class WrongCluster(Conflict):
+    """The peer belongs to another cluster than the client knows, or to an epoch that a restore has ended."""
+
+    code = "wrong_cluster"
+
+
+class IdsWentBack(Conflict):
+    """The registry has allocated IDs that are not above those that this client has received. They were discarded."""
+
+    code = "ids_went_back"
 
 
 class Gone(RegistryError):

@@ -52,6 +52,7 @@ class RegistryAdmission(Admission):
         try:
             context.admit(request, route.name)
             refuse_other_sites(request, context.config)
+            wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
             return self._ending(await (handler(request) if is_read else self._at_the_leader(request, handler)))
         except ConnectionError:
             raise  # the client has disconnected

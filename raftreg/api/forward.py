@@ -30,6 +30,7 @@ _REQUEST_HEADERS = (
     "Accept",
     "If-Match",
     wire.HEADER_KEY,
+    wire.HEADER_EXPECT,
     wire.HEADER_USER,
     wire.HEADER_PROJECT,
     wire.HEADER_ZONE,

@@ -20,6 +20,7 @@ NDJSON = "application/x-ndjson"
 
 HEADER_CLUSTER = "X-Raftreg-Cluster"
 HEADER_EPOCH = "X-Raftreg-Epoch"
+HEADER_EXPECT = "X-Raftreg-Expect"
 HEADER_REVISION = "X-Raftreg-Revision"
 HEADER_APPLIED = "X-Raftreg-Applied"
 HEADER_LEADER = "X-Raftreg-Leader"
@@ -69,6 +70,29 @@ def parse_cursor(text: str) -> Cursor:
         if max(cursor) <= _NUMBER_MAX:
             return cursor
     raise errors.BadRequest(f"{text[:60]!r} is no cursor; it looks like 1.4711 (epoch, dot, revision)")
+
+
+def check_expected(expected: str | None, cluster_id: str, epoch: int) -> None:
+    """Compare a peer with the HEADER_EXPECT of a client: a cluster ID, and optionally a space and the lowest epoch.
+
+    Raises WrongCluster, BadRequest.
+    """
+    if not expected or expected == f"{cluster_id} {epoch}":
+        return
+    known, _, lowest = expected.partition(" ")
+    if not (expected.isascii() and len(expected) <= 100 and (lowest or "0").isdecimal()):
+        raise errors.BadRequest(f"{HEADER_EXPECT} must be a cluster ID, and optionally a space and an epoch")
+    if known != cluster_id:
+        raise errors.WrongCluster(
+            f"the registry is cluster {cluster_id}, and this client belongs to {known}. If its peers started on empty "
+            "disks, stop them, and attach their disks or run `raftreg restore`. To use the new cluster, whose IDs "
+            "begin at 1, create a new client"
+        )
+    if epoch < int(lowest or 0):
+        raise errors.WrongCluster(
+            f"this peer is in epoch {epoch}, and the client has seen epoch {lowest}. Stop the peers that are left from "
+            f"before a restore. If this is the restored registry, restore it again with --epoch {int(lowest) + 2}"
+        )
 
 
 def chain_hash(previous: bytes, payload: bytes) -> bytes:

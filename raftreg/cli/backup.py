@@ -14,7 +14,6 @@ from raftreg.backup import newest
 from raftreg.backup.create import Label
 from raftreg.backup.folder import files_beside, folder_name
 from raftreg.cli.connection import (
-    CONFIG_VARIABLE,
     DONE,
     FAILED,
     Commands,
@@ -24,6 +23,7 @@ from raftreg.cli.connection import (
     print_result,
 )
 from raftreg.cli.progress import bar
+from raftreg.client.configured import CONFIG_VARIABLE
 
 _EXAMPLES = """\
   raftreg backup create /backup/registry.backup --config /srv/registry/a

@@ -23,10 +23,10 @@ from raftreg.cli.connection import (
     print_json,
     print_result,
     rows_table,
-    tls_directory,
 )
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
+from raftreg.client.configured import CLIENTS, OPERATOR, tls_directory
 from raftreg.credentials import certificates
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
@@ -126,8 +126,8 @@ def _revoke(arguments: argparse.Namespace) -> int:
         is_known = {
             "gateway": zone is not None,
             "peer": role == "peer" and name in await registry.removed_voters(),
-            "operator": name == init.OPERATOR,
-            "client": name != init.OPERATOR and (directory / init.CLIENTS / name).is_dir(),
+            "operator": name == OPERATOR,
+            "client": name != OPERATOR and (directory / CLIENTS / name).is_dir(),
             "observer": True,  # nothing keeps their names
         }[role]
         try:
@@ -169,7 +169,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _renew(arguments: argparse.Namespace) -> int:
-    files = tls_directory(arguments.tls)
+    files = None if arguments.tls is None else tls_directory(arguments.tls)
     if files is None:
         raise WrongUsage("which certificate? use --tls DIR")
     holder = Holder(files)

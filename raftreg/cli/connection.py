@@ -17,20 +17,15 @@ from typing import Any, TypeVar
 
 from rich.table import Table
 
-from raftreg import config, stored_peer
+from raftreg import config
 from raftreg.client.client import Client
-from raftreg.config import ConfigError, TlsFiles
-from raftreg.credentials.certificates import PemFiles, api_client_context
-from raftreg.credentials.renewed import WithRenewal
-from raftreg.offline import init
+from raftreg.client.configured import CONFIG_VARIABLE
+from raftreg.config import ConfigError
 from raftreg.protocol import wire
 from raftreg.service import typed_values
 from raftreg.service.printing import HelpFormatter, plain, print_table
 
 Answer = TypeVar("Answer")
-CONFIG_VARIABLE = "RAFTREG_CONFIG"
-LEARNT = "registry-endpoints.json"
-"""The file beside a configuration that keeps what the registry has told of its voters."""
 DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE, AT_RISK = range(6)
 EXIT_STATUSES = """\
 exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
@@ -151,13 +146,17 @@ def add_connection(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def config_path(arguments: argparse.Namespace) -> Path:
-    """Return the path from DIR, --config or the environment variable. Raises ConfigError."""
+def _named_config(arguments: argparse.Namespace) -> Path | None:
     named = [path for path in (getattr(arguments, "directory", None), arguments.config) if path is not None]
     if len(named) > 1:
         raise ConfigError("use either DIR or --config, not both")
-    if named:
-        return Path(named[0])
+    return Path(named[0]) if named else None
+
+
+def config_path(arguments: argparse.Namespace) -> Path:
+    """Return the path from DIR, --config or the environment variable. Raises ConfigError."""
+    if (named := _named_config(arguments)) is not None:
+        return named
     if CONFIG_VARIABLE in os.environ:
         return Path(os.environ[CONFIG_VARIABLE])
     raise ConfigError(f"there is no configuration: set --config or ${CONFIG_VARIABLE}")
@@ -165,33 +164,7 @@ def config_path(arguments: argparse.Namespace) -> Path:
 
 def client(arguments: argparse.Namespace) -> Client:
     """Return a client for --endpoint and --tls. The configuration has their defaults. Raises ConfigError."""
-    endpoints: dict[str, str] | list[str] = list(arguments.endpoint)
-    files: PemFiles | None = tls_directory(arguments.tls)
-    learnt, also = None, []
-    needs_tls = any(url.startswith("https://") for url in endpoints)
-    if not endpoints or (needs_tls and files is None):
-        path = config_path(arguments)
-        settings = config.load(_any_peer(path))
-        if not endpoints:
-            endpoints, also = settings.api_peers, list(stored_peer.learnt_urls(settings).values())
-            learnt = (path if path.is_dir() else path.parent) / LEARNT
-        files = files or init.operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
-        urls = endpoints.values() if isinstance(endpoints, dict) else endpoints
-        needs_tls = any(url.startswith("https://") for url in urls)
-    context = api_client_context(files) if needs_tls and files is not None else None
-    return Client(endpoints, ssl=context, learnt=learnt, also=also)
-
-
-def tls_directory(directory: Path | None) -> TlsFiles | None:
-    if directory is None:
-        return None
-    return TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
-
-
-def _any_peer(path: Path) -> Path:
-    """Return a peer's configuration: in a cluster's directory the first one, since all list the same peers."""
-    below = config.files_below(path)
-    return below[0] if below and not (path / config.FILE_NAME).is_file() else path
+    return Client.from_config(_named_config(arguments), endpoints=arguments.endpoint, tls=arguments.tls)
 
 
 def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[Answer]]) -> Answer:

@@ -13,15 +13,15 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "id", "allocate image numbers for use outside of the registry", _EXAMPLES)
+    verbs = add_noun(commands, "id", "allocate unique, increasing IDs", _EXAMPLES)
     allocate = add_command(
         verbs,
         "allocate",
-        "allocate image numbers that the registry never gives to an image",
+        "allocate IDs that are higher than all earlier ones",
         _allocate,
-        description="Print the first and the last number. They can't be returned.",
+        description="Print the first and the last ID. They come from the counter of image numbers; no image gets them.",
     )
-    allocate.add_argument("--count", type=count, default=1, metavar="N", help="how many consecutive numbers; default 1")
+    allocate.add_argument("--count", type=count, default=1, metavar="N", help="how many, up to 65536; default 1")
     add_key(allocate)
 
 

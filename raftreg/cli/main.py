@@ -43,6 +43,7 @@ _EXAMPLES = """\
   raftreg status --config /srv/registry
   export RAFTREG_CONFIG=/srv/registry              instead of --config with every command
   raftreg server list                              which servers come back if their zone burns
+  raftreg id allocate
   raftreg image list --limit 20
   raftreg change tail --json
 """
@@ -99,7 +100,7 @@ def parser(chosen: str | None = None) -> argparse.ArgumentParser:
     top.add_argument("--version", action="version", version=_version_line())
     top.formatter_class = grouped_help(
         repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
-        debugging=("digest", "id", "block", "session", "change", "version"),
+        debugging=("digest", "session", "change", "version"),
     )
     commands = top.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for name in (chosen,) if chosen in _COMMANDS else _COMMANDS:

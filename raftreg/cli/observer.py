@@ -7,8 +7,9 @@ import asyncio
 from pathlib import Path
 
 from raftreg import config, errors, stored_peer
-from raftreg.cli.connection import DONE, LEARNT, Commands, add_command, add_noun
+from raftreg.cli.connection import DONE, Commands, add_command, add_noun
 from raftreg.client.client import Client
+from raftreg.client.configured import LEARNT, operator_files
 from raftreg.config import PeerConfig
 from raftreg.credentials import certificates
 from raftreg.offline import init
@@ -66,7 +67,7 @@ def _add(arguments: argparse.Namespace) -> int:
 
 def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, str]]:
     """Return `raft` and `api` of the voters of the running registry; none if it doesn't run yet."""
-    files = init.operator_files(directory)
+    files = operator_files(directory)
 
     async def ask() -> dict[str, dict[str, str]]:
         learnt, tls = directory / LEARNT, certificates.api_client_context(files) if files else None
@@ -118,7 +119,7 @@ def _identity(
 
     That store may be the copy that `raftreg init` has left, which knows of no later restore.
     """
-    files = init.operator_files(directory)
+    files = operator_files(directory)
     found = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None
     if files is not None and (may_run or found is None):
         try:

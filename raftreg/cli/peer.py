@@ -13,7 +13,6 @@ from rich.table import Table
 from raftreg import errors, stored_peer
 from raftreg.cli import voters
 from raftreg.cli.connection import (
-    CONFIG_VARIABLE,
     DONE,
     FAILED,
     Commands,
@@ -25,6 +24,7 @@ from raftreg.cli.connection import (
     print_json,
 )
 from raftreg.cli.status import ask_members, no_vote_yet, role_of
+from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.offline import init, voter_change
 from raftreg.offline.init import InitError
 from raftreg.offline.voter_change import Change, Origin

@@ -15,8 +15,10 @@ All methods raise errors of `raftreg.errors`. `error.definite` is true if the re
 
 import ssl as tls
 from pathlib import Path
+from typing import Any, Self
 
 from raftreg.client.cluster import ClusterRequests
+from raftreg.client.configured import Urls, client_options
 from raftreg.client.definitions import DefinitionRequests, ProjectPage
 from raftreg.client.distribution import DistributionRequests
 from raftreg.client.feed import FeedRequests
@@ -49,3 +51,14 @@ class Client(
     ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ServerRequests, DistributionRequests, ClusterRequests
 ):
     """The client of one registry. Use one per process, in one event loop. Options are those of `Requests`."""
+
+    @classmethod
+    def from_config(
+        cls, config: Path | str | None = None, *, endpoints: Urls = (), tls: Path | str | None = None, **options: Any
+    ) -> Self:
+        """Create a client as the commands of `raftreg` do. Raises `raftreg.config.ConfigError`.
+
+        `tls` is a directory with ca.pem, cert.pem and key.pem. `config` has the defaults for it and for `endpoints`:
+        it is the directory that `raftreg init` wrote, or a peer's configuration, and by default $RAFTREG_CONFIG.
+        """
+        return cls(**client_options(config, endpoints, tls) | options)

@@ -100,7 +100,7 @@ class FeedRequests(Requests):
         feed = _Position(wire.parse_cursor(after), wanted)
         slack_s = self.endpoints.slack_s
         backoff = Backoff(RETRY_MIN_S + slack_s, RETRY_MAX_S + cloud_size.start_spread_s(slack_s), jitter=True)
-        outdated: set[str] = set()  # peers that were left in an older epoch
+        outdated: set[str] = set()  # peers that were left in an older epoch, or are of another cluster
         while True:
             endpoint = self.nearest(outdated)
             try:
@@ -112,6 +112,10 @@ class FeedRequests(Requests):
                             break
                     else:
                         self.endpoints.avoid(endpoint)
+            except errors.WrongCluster:
+                outdated.add(endpoint.url)
+                if all(reader.url in outdated for reader in self.endpoints.readers()):
+                    raise
             except errors.WrongEpoch as error:
                 outdated.add(endpoint.url)
                 if error.details.get("epoch", 0) >= feed.cursor.epoch or all(
@@ -156,6 +160,8 @@ class FeedRequests(Requests):
         async with self.http().request(
             method, url, params=query_of(query), data=body, headers=headers, timeout=timeout
         ) as answer:
+            if not self._any_cluster:
+                self.cluster.check_response(answer.headers)
             if answer.status != 200:
                 raise error_of(answer, await answer.read())
             unpacker = msgpack.Unpacker(max_buffer_size=_FEED_MESSAGE_BYTES_MAX)

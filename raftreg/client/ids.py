@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from functools import cached_property
+from weakref import WeakSet
 
+from raftreg.client.prefetched import RESERVE, PrefetchedIds
 from raftreg.client.requests import Requests, new_key
 from raftreg.client.shared_allocations import SharedAllocations
 
@@ -15,21 +17,46 @@ class IdRequests(Requests):
         """Allocate `count` consecutive IDs, at most 65,536; return the first and the last.
 
         They are higher than those of every allocation that had returned when this call began. Concurrent calls without
-        a `key` share a request. A call that repeats a `key` returns the IDs of the first call.
+        a `key` share a request. A call that repeats a `key` returns the IDs of the first call. Raises IdsWentBack.
         """
+        self.http()  # which refuses a second event loop, before the call waits for the first
         if key:
             return await self._allocate(count, key=key)
         return await self._shared.allocate(count, self._deadline_s + 2 * self.endpoints.slack_s)
 
+    async def prefetch_ids(self, reserve: int = RESERVE) -> PrefetchedIds:
+        """Return an iterator of IDs that keeps `reserve` IDs, and up to twice as many, on hand for an outage.
+
+        It refills in the background. Its IDs are unique and increase, but have no order with other IDs.
+        """
+        ids = PrefetchedIds(self.allocate_ids, reserve)
+        self._prefetched.add(ids)
+        try:
+            await ids.fill()
+        except BaseException:
+            ids.close()
+            raise
+        return ids
+
     async def close(self) -> None:
         """Close all connections. Running calls raise Unreachable or OutcomeUnknown."""
+        for ids in self._prefetched:
+            ids.close()
         self._shared.close()
         await super().close()
+
+    @cached_property
+    def _prefetched(self) -> WeakSet[PrefetchedIds]:
+        return WeakSet()
 
     @cached_property
     def _shared(self) -> SharedAllocations:
         return SharedAllocations(self._allocate)
 
     async def _allocate(self, count: int, deadline_s: float | None = None, key: str | None = None) -> tuple[int, int]:
+        cluster, highest_before = self.cluster, self.cluster.highest_id
         ok = await self.request("POST", "ids", body={"count": count}, key=key or new_key(), deadline_s=deadline_s)
+        if not (key and ok.get("replayed")):
+            cluster.check_ids(ok["first"], highest_before)
+        cluster.highest_id = max(cluster.highest_id, ok["last"])
         return ok["first"], ok["last"]

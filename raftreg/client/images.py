@@ -46,7 +46,7 @@ class ImagePage(TypedDict):
 class ImageRequests(IdRequests):
     """The methods of `Client` for images."""
 
-    async def create_image(self, *, key: str | None = None, **fields: Any) -> Image:
+    async def create_image(self, /, *, key: str | None = None, **fields: Any) -> Image:
         """Create an image from `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number` and `locations`."""
         return _written(await self.request("POST", "images", body=fields, key=key or new_key()))
 
@@ -68,12 +68,13 @@ class ImageRequests(IdRequests):
             acts += page["acts"]
         return {"number": page["number"], "uuid": page["uuid"], "is_kept": page["is_kept"], "acts": acts}
 
-    async def list_images(self, **parameters: Any) -> ImagePage:
+    async def list_images(self, /, **parameters: Any) -> ImagePage:
         """Return a page of images. `parameters` are those of GET images; pass `next` as `marker` for the next page."""
         return cast(ImagePage, await self.request("GET", "images", params=parameters))
 
     async def update_image(
         self,
+        /,
         ref: Ref,
         set: Mapping[str, Any] | None = None,
         *,

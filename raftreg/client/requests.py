@@ -28,6 +28,7 @@ import aiohttp
 from raftreg import errors
 from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints
 from raftreg.client.heartbeat_socket import HeartbeatSocket
+from raftreg.client.known_cluster import KnownCluster
 from raftreg.client.known_endpoints import KnownEndpoints
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
@@ -97,6 +98,9 @@ class Requests:
     of a connection: higher values spare distant clients the first failures. `headers` are sent with every request.
     `learnt` is a file that keeps endpoints which the registry has told of. `also` are further URLs at which its voters
     may be. With `spares_leader`, what any peer can answer goes to followers and observers.
+
+    The client raises WrongCluster for another cluster than `cluster_id`, by default the first that responds, and for an
+    earlier epoch than it has seen. `any_cluster` turns this off, for callers with a check of their own.
     """
 
     def __init__(
@@ -112,7 +116,10 @@ class Requests:
         learnt: Path | None = None,
         also: Sequence[str] = (),
         spares_leader: bool = False,
+        cluster_id: str | None = None,
+        any_cluster: bool = False,
     ) -> None:
+        self.cluster, self._any_cluster = KnownCluster(cluster_id), any_cluster
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
         # A request for the leader got no answer, and none has succeeded since.
         self.misses_voters = False
@@ -126,6 +133,7 @@ class Requests:
         self.headers = {"Accept": wire.MSGPACK, **(headers or {})}
         self._measuring: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._heartbeats = HeartbeatSocket()
         self._lines: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
@@ -218,7 +226,7 @@ class Requests:
         deadline = time.monotonic() + deadline_s
         patience, ever_sent = work_s + self._attempt_s + 2 * self.endpoints.slack_s, False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
-        asked: set[str] = set()
+        asked, strangers = set[str](), set[str]()
         last: errors.RegistryError | None = None
         forwarder = self._forwarder(attempt) if repeatable else None
         while True:
@@ -232,7 +240,7 @@ class Requests:
                 ever_sent = ever_sent or attempt.sent
                 self.misses_voters |= attempt.silent and not near
                 # An earlier answer says more than an attempt that the deadline interrupted.
-                if last is None or not attempt.silent or left >= patience:
+                if last is None or not attempt.silent or (left >= patience and not strangers):
                     last = error
                 if attempt.silent or near:
                     self.endpoints.avoid(endpoint)
@@ -243,6 +251,13 @@ class Requests:
                 last = error
                 if not self._elsewhere(endpoint, error, near):
                     raise self._given_up(last, attempt, ever_sent) from None
+            except errors.WrongCluster as error:
+                last, ever_sent = error, ever_sent or attempt.sent
+                error.definite = attempt.method == "GET" or not ever_sent
+                strangers.add(endpoint.url)
+                self.endpoints.avoid(endpoint)
+                if (attempt.sent and not repeatable) or all(known.url in strangers for known in self.endpoints):
+                    raise
             except errors.Forbidden as error:
                 # A follower of 32406e3 forwards an operator's request, which later leaders take only directly.
                 is_last = asked.issuperset(one.url for one in self.endpoints.voters())
@@ -365,9 +380,16 @@ class Requests:
             attempt.answered.update(short.headers)
             return short.lease
         timeouts = self._timeouts(endpoint.may_be_far or attempt.is_single)
+        # A question to one particular peer, such as its status, is for any cluster.
+        is_checked = not (self._any_cluster or attempt.is_single)
+        if is_checked:
+            headers |= self.cluster.headers
         async with self.http().request(
             attempt.method, url, params=attempt.params, data=attempt.data, headers=headers, timeout=timeouts
         ) as answer:
+            if is_checked and (self.cluster.cluster_id or answer.status < 400):
+                attempt.sent = answer.status < 400 or answer.status in (500, 504)
+                self.cluster.check_response(answer.headers)
             here = answer.history[0] if answer.history else answer
             endpoint.name = here.headers.get(wire.HEADER_PEER, endpoint.name)
             if answer.history:  # an operator's write was redirected to the leader
@@ -395,6 +417,7 @@ class Requests:
 
     def http(self) -> aiohttp.ClientSession:
         if self._session is None:
+            self._loop = asyncio.get_running_loop()
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(
@@ -408,6 +431,8 @@ class Requests:
                 auto_decompress=False,
                 timeout=aiohttp.ClientTimeout(total=None),
             )
+        elif self._loop is not asyncio.get_running_loop():
+            raise RuntimeError("a Client works in one event loop: create one in each asyncio.run(), or use SyncClient")
         return self._session
 
 

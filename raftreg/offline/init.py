@@ -18,7 +18,8 @@ from pathlib import Path
 
 from raftreg import config, errors
 from raftreg.client.client import Client
-from raftreg.config import FILE_NAME, PeerConfig, TlsFiles
+from raftreg.client.configured import CLIENTS, OPERATOR
+from raftreg.config import FILE_NAME, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.storage.directories import is_vacant, move_into_place
@@ -27,7 +28,7 @@ from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
 
-GATEWAYS, CLIENTS, OPERATOR = "gateways", "clients", "operator"
+GATEWAYS = "gateways"
 DEFAULT_PEER = "a"
 DEFAULT_RAFT, DEFAULT_API = "127.0.0.1:9590", "127.0.0.1:9591"
 
@@ -415,9 +416,3 @@ async def _identity(endpoints: list[str], tls: ssl.SSLContext | None) -> Cluster
         str(status["cluster_id"]), int(status["epoch"]), int(voters["generation"]), tuple(voters["previous"]),
         tuple(voters["founders"]),
     )  # fmt: skip
-
-
-def operator_files(directory: Path) -> TlsFiles | None:
-    """The operator's certificate below a directory that `initialise` made; None: it is not there."""
-    tls = directory / CLIENTS / OPERATOR / "tls"
-    return TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem") if (tls / "key.pem").is_file() else None

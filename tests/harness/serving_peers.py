@@ -13,8 +13,8 @@ from typing import Any
 
 from raftreg import errors, stored_peer
 from raftreg.client.client import Client
+from raftreg.client.configured import operator_files
 from raftreg.credentials.certificates import api_client_context
-from raftreg.offline.init import operator_files
 from raftreg.state.tables import FEATURE_LEVEL
 
 READY_S = 90.0

@@ -24,7 +24,8 @@ def test_the_help_has_each_command_once_under_its_heading(program):
     parts = re.split(r"(?m)^(?:  .*daily work|  repair|  debugging|examples):$", program.parser().format_help())
     daily, repair, debugging = (re.findall(r"(?m)^    ([\w-]+)", part) for part in parts[1:4])
     assert sorted(daily + repair + debugging) == sorted(commands_of(program.parser()))
-    assert ("status" in daily, "recover" in repair, "id" in debugging) == (True, True, True)
+    assert ("status" in daily, "recover" in repair) == (True, True)
+    assert {"id", "block"} <= set(daily) if program is raftreg else "id" in debugging
 
 
 @pytest.mark.parametrize(("program", "keys"), [(raftreg, peer_keys), (zonegw, gateway_keys)])

@@ -84,6 +84,7 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
         config.endpoints, ssl=context, headers=None if tls else names, deadline_s=limits.uplink_deadline_s,
         attempt_s=limits.uplink_attempt_s, connect_s=limits.uplink_connect_s,
         learnt=config.data_dir / "registry-endpoints.json", spares_leader=True,
+        any_cluster=True,  # `History` checks that, and remembers it across restarts
     )  # fmt: skip
 
 

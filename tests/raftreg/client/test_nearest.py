@@ -34,6 +34,7 @@ class Place:
         self.serves = "linearizable"
         self.start = "1.10"
         self.news = ""
+        self.last_id = 0
         self.url = ""
         self.feed_ends = asyncio.Event()
 
@@ -52,7 +53,10 @@ class Place:
         if request.path.endswith("/bootstrap"):
             after = int(request.query["after"])
             return self.document({"images": [], "start": self.start, "next": after + 1 if after < 2 else None})
-        return self.document({"image": IMAGE, "zones": {}, "images": [], "next": None, "first": 1, "last": 1})
+        if request.path.endswith("/ids"):
+            self.last_id += 1
+            return self.document({"first": self.last_id, "last": self.last_id})
+        return self.document({"image": IMAGE, "zones": {}, "images": [], "next": None})
 
     async def feed(self, request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse(headers=self.headers())
@@ -157,7 +161,7 @@ async def test_after_a_refusal_by_an_observer_writes_go_to_the_leader(near_and_f
     client.endpoints.preferred = next(endpoint for endpoint in client.endpoints if endpoint.url == near.url)
     assert await client.allocate_ids(1) == (1, 1)
     forget(near, middle, far)
-    assert await client.allocate_ids(1) == (1, 1)
+    assert await client.allocate_ids(1) == (2, 2)
     await client.get_image(1, consistency="stale")
     assert (near.asked, middle.asked, far.asked) == (["/images/1?consistency=stale"], [], ["/ids"])
 

@@ -1,0 +1,66 @@
+"""Finds the endpoints and the certificate for a client, in programs and in the commands of `raftreg`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from raftreg import config, stored_peer
+from raftreg.config import ConfigError, TlsFiles
+from raftreg.credentials.certificates import PemFiles, api_client_context
+from raftreg.credentials.renewed import WithRenewal
+
+CONFIG_VARIABLE = "RAFTREG_CONFIG"
+CLIENTS, OPERATOR = "clients", "operator"
+LEARNT = "registry-endpoints.json"
+"""The file beside a configuration that keeps what the registry has reported of its voters."""
+
+Urls = Sequence[str] | Mapping[str, str]
+
+
+def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | None) -> dict[str, Any]:
+    """Return the arguments of `Client` for those of `Client.from_config`. Raises ConfigError."""
+    endpoints = [endpoints] if isinstance(endpoints, str) else endpoints
+    files: PemFiles | None = None if tls is None else tls_directory(Path(tls))
+    learnt, also = None, []
+    if not endpoints or (_needs_tls(endpoints) and files is None):
+        path = Path(path) if path else _default_path()
+        settings = config.load(_any_peer(path))
+        if not endpoints:
+            endpoints, also = settings.api_peers, list(stored_peer.learnt_urls(settings).values())
+            learnt = (path if path.is_dir() else path.parent) / LEARNT
+        files = files or operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
+    context = api_client_context(files) if files is not None and _needs_tls(endpoints) else None
+    return {"endpoints": endpoints, "ssl": context, "learnt": learnt, "also": also}
+
+
+def tls_directory(directory: Path) -> TlsFiles:
+    """Return the files of a certificate directory."""
+    return TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
+
+
+def operator_files(directory: Path) -> TlsFiles | None:
+    """Return the operator's certificate below a directory that `raftreg init` made, if it is there."""
+    files = tls_directory(directory / CLIENTS / OPERATOR / "tls")
+    return files if files.key.is_file() else None
+
+
+def _default_path() -> Path:
+    if CONFIG_VARIABLE not in os.environ:
+        raise ConfigError(
+            f"there is no configuration: set --config or ${CONFIG_VARIABLE}, or give endpoints and a TLS directory"
+        )
+    return Path(os.environ[CONFIG_VARIABLE])
+
+
+def _needs_tls(endpoints: Urls) -> bool:
+    urls = endpoints.values() if isinstance(endpoints, Mapping) else endpoints
+    return any(url.startswith("https://") for url in urls)
+
+
+def _any_peer(path: Path) -> Path:
+    """Return a peer's configuration: in a cluster's directory the first one, since all list the same peers."""
+    below = config.files_below(path)
+    return below[0] if below and not (path / config.FILE_NAME).is_file() else path

@@ -81,7 +81,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         _recovered(evidence),
         _linearizable("registers are linearizable", once, models.Register(), _register),
         _linearizable("images at the registry are linearizable", once, models.ImageLifecycle(), _image),
-        _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3"),
+        _ids_in_order(once, operations),
         *_final(final),
         check_retries(operations),
         check_own_writes(histories_of(as_readers_saw(once, evidence.parked))),
@@ -124,6 +124,15 @@ def _linearizable(name: str, operations: Iterable[Operation], model: Any, key: A
     for finding in found.having(VIOLATION):
         check.reject(finding.sentence(), *(operation.number for operation in finding.operations))
     check.unknown += [finding.sentence() for finding in found.having(UNKNOWN)]
+    return check
+
+
+def _ids_in_order(once: Sequence[Operation], attempts: Sequence[Operation]) -> Check:
+    """A client discards IDs that went back. That must not hide the registry's fault."""
+    check = _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3")
+    for operation in attempts:
+        if operation.answered.get("code") == "ids_went_back":
+            check.reject(f"{operation.process} was sent IDs below those that it had received", operation.number)
     return check
 
 

@@ -1,20 +1,31 @@
 """Image numbers allocated by the registry for clients of every peer, beside the blocks of the gateways.
 
-Some requests are repeated with the same key. They must return the same numbers and allocate no others.
+Some requests are repeated with the same key. They must return the same numbers and allocate no others. Tasks and
+threads also allocate without a key through clients that they share, and some of their calls are cancelled.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, ClassVar
 
+from chaos import config
 from chaos.workloads.recording import RegistryClient, Values
 from chaos.workloads.workload import Site, Workload
-from raftreg.client.client import Client, new_key
+from raftreg import errors
+from raftreg.client import Client, SyncClient, new_key
 
 NUMBERS_AT_ONCE_MAX = 50
 # The share of repeated requests.
 REPEATED = 0.3
+TASKS, THREADS = 4, 3
+# Calls without a pause. Each begins just after another has returned, when an ID from an earlier request would be lower.
+BURST_CALLS = 3
+# The share of calls that are cancelled, and the longest time before that: about two requests.
+CANCELLED, CANCEL_MAX_S = 0.2, 0.02
 
 
 class Ids(Workload):
@@ -22,7 +33,31 @@ class Ids(Workload):
 
     def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
         bound = [site.client(name) for name in site.cluster.peers]
-        return [self._client(site, number, one) for number, one in enumerate([*bound, site.client()])]
+        with_keys = [self._client(site, number, client) for number, client in enumerate([*bound, site.client()])]
+        return [*with_keys, self._tasks(site), self._threads(site)]
+
+    async def _tasks(self, site: Site) -> None:
+        async with site.client() as first, site.client() as second:
+            await asyncio.gather(*(self._task(site, f"ids-task-{number}", (first, second)) for number in range(TASKS)))
+
+    async def _task(self, site: Site, process: str, clients: Sequence[Client]) -> None:
+        chance = site.chance(process)
+        while await site.pace():
+            for client in chance.choices(clients, k=BURST_CALLS):
+                call = _allocate(client, None, chance.randint(1, NUMBERS_AT_ONCE_MAX))
+                patience_s = chance.uniform(0, CANCEL_MAX_S) if chance.random() < CANCELLED else None
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(patience_s):
+                        await RegistryClient(client, site.history, process).noted("allocate", {}, call)
+
+    async def _threads(self, site: Site) -> None:
+        async def work(process: str) -> None:
+            while await site.pace():
+                await asyncio.wrap_future(pool.submit(_blocking_burst, site, process, client))
+
+        urls, tls = site.cluster.registry_urls, site.cluster.client_context()
+        with ThreadPoolExecutor(THREADS) as pool, SyncClient(urls, ssl=tls, deadline_s=config.REQUEST_MAX_S) as client:
+            await asyncio.gather(*(work(f"ids-thread-{number}") for number in range(THREADS)))
 
     async def _client(self, site: Site, number: int, client: Client) -> None:
         process = f"ids-{number}"
@@ -35,6 +70,17 @@ class Ids(Workload):
                     await registry.noted("allocate", {"key": key}, _allocate(client, key, count))
 
 
-async def _allocate(client: Client, key: str, count: int) -> Values:
+def _blocking_burst(site: Site, process: str, client: SyncClient) -> None:
+    for _ in range(BURST_CALLS):
+        operation = site.history.invoke(process, "allocate")
+        try:
+            first, last = client.allocate_ids()
+        except errors.RegistryError as error:
+            (site.history.fail if error.definite else site.history.info)(operation, code=error.code)
+            return
+        site.history.ok(operation, first=first, last=last)
+
+
+async def _allocate(client: Client, key: str | None, count: int) -> Values:
     first, last = await client.allocate_ids(count, key=key)
     return {"first": first, "last": last}

@@ -124,6 +124,10 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         "IDs are allocated in order",
         with_history(lambda s: s.add("allocate", answered={"first": 15, "last": 30})),
     ),
+    "IDs that a client has discarded": (
+        "IDs are allocated in order",
+        with_history(lambda s: s.add("allocate", "fail", answered={"code": "ids_went_back"})),
+    ),
     "a vanished write": ("no acknowledged write is lost", with_evidence(registry=evidence().registry[1:])),
     "a phantom": (
         "no image exists without a request",

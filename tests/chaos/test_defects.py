@@ -22,7 +22,9 @@ from chaos.faults.kill import Kill
 from chaos.faults.partition import LeaderAlone, Partition
 from chaos.faults.rolled_back_zone import RolledBackZone
 from chaos.scenarios import Plan, run
+from chaos.workloads.ids import NUMBERS_AT_ONCE_MAX
 from chaos.workloads.known import workloads
+from raftreg.client.shared_allocations import SharedAllocations
 from tests.chaos.defects import DEFECTS
 
 FOUND_WITHIN_S = 20.0
@@ -119,6 +121,25 @@ def test_a_zone_that_was_rolled_back_breaks_nothing_while_blocks_are_fenced(tmp_
     ran = asyncio.run(run(plan))
     assert {one.name for one in ran.faults} == {RolledBackZone.name}
     assert overall(ran.checks) == PASS, [violation.sentence for check in ran.checks for violation in check.shown]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.timeout(600)
+def test_a_client_that_joins_a_request_that_was_sent_is_found(tmp_path, monkeypatch):
+    places, sent = 100, {}
+
+    async def allocate(shared, count, deadline_s):
+        """Its IDs are unique: each request has spare ones for late callers."""
+        request, place = sent.get(shared, (None, places))
+        if place == places or request.done():
+            request, place = asyncio.create_task(shared._send(places * NUMBERS_AT_ONCE_MAX, deadline_s)), 0
+        sent[shared] = request, place + 1
+        first = (await asyncio.shield(request))[0] + place * NUMBERS_AT_ONCE_MAX
+        return first, first + count - 1
+
+    monkeypatch.setattr(SharedAllocations, "allocate", allocate)
+    ran = asyncio.run(run(Plan(tmp_path / "run", 1, FOUND_WITHIN_S, (), workloads(("ids",)), Shape(observers=0))))
+    assert [check.name for check in ran.checks if check.violations] == ["IDs are allocated in order"]
 
 
 def test_every_defect_is_hunted() -> None:

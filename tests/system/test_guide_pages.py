@@ -31,6 +31,41 @@ def test_the_example_of_the_readme(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         guide.carried["TOKEN"] = r"--join (\S+)"
         assert "| ID | Name |" in guide.run("../../README.md")
+        assert "1" in guide.output.splitlines()
+
+
+def test_the_tutorial_on_ids(tmp_path: Path) -> None:
+    def python(block):
+        guide.path("/root/example.py").write_text(guide.real(block.text))
+        return guide.sh("python example.py")
+
+    with Guide(tmp_path) as guide:
+        guide.carried["TOKEN"] = r"--join (\S+)"
+        guide.run("ids.md", "Start a registry")
+        assert guide.run("ids.md", "Allocate by command") == "1\n2 101\n"
+        assert guide.run("ids.md", "Allocate with curl").count('"first":102,"last":106') == 2
+        examples = [block for page in ("ids.md", "../python.md") for block in blocks_of(page)]
+        printed = [python(block) for block in examples if block.language == "python"]
+        assert printed == ["107 107\n", "108 171\n", "172 173\n", ""]
+
+        leader = re.search(r'"leader":"(\w)"', guide.sh("raftreg status --json"))[1]
+        killed = "10.0.0.1", f"raftreg serve registry/{leader}"
+        guide.values |= {"LEADER": leader, "PID": str(guide.processes[killed].identity.pid)}
+        before, after = re.findall(r"(?m)^\d+$", guide.run("ids.md", "Kill the leader"))
+        assert not guide.processes.pop(killed).running
+        assert int(before) < int(after)
+
+        guide.run("ids.md", "Give a zone a block")
+        guide.until("zonegw status --json | jq -e '.state == \"online\" and .ids_on_hand > 0'")
+        (block,) = json.loads(guide.sh("raftreg block list --json"))["blocks"]
+        guide.values["PIDS"] = " ".join(
+            str(peer.identity.pid) for (_, name), peer in guide.processes.items() if "raftreg" in name
+        )
+        in_zone, at_registry = re.findall(r"(?m)^\d+$", guide.run("ids.md", "Partition the zone"))
+        assert int(after) < int(in_zone) == block["first"] < block["last"] < int(at_registry)
+        metrics = guide.run("ids.md", "Read the metrics")
+        assert "raftreg_ids_next" in metrics
+        assert "zonegw_ids_on_hand" in metrics
 
 
 @pytest.mark.release

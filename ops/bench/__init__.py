@@ -5,6 +5,8 @@ targets      figures, targets and the verdict
 report       tables and plots
 load         a turn of load, and what the servers use meanwhile
 wrk          a turn of reads by wrk
+calls        the Python calls for each kind of request
+counted      runs a server, and counts its calls
 drain        a turn of the drain after an outage
 baseline     installs and runs the earlier release
 data         uploads and downloads

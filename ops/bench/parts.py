@@ -14,10 +14,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from chaos.checkout import RUN_DIR
+from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from ops.bench import (
     archive,
     baseline,
+    calls,
     ceph,
     data,
     distance,
@@ -36,11 +39,12 @@ from ops.bench.dedup import run as dedup
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
-from ops.soak import peers
+from ops.soak import peers, releases
 from ops.soak.runs import kills, many_zones
 
 Running = Callable[[], AbstractAsyncContextManager[System[Any]]]
 
+_PROFILES = RUN_DIR / "bench" / "calls"
 _WRITERS = 16
 # The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
 _SLOW_DISK_TURNS = 6
@@ -122,6 +126,23 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
     what = f"processor time of a GET ÷ {empty_server.NAME}"
     ratios = [one.ratio(empty_server.NAME, "cpu_us") for one in figures.comparisons if one.work == load.GET]
     figures.targets += [Target(what, ratio, targets.GET_CPU_TO_EMPTY_MAX, False) for ratio in ratios]
+
+
+async def python_calls(plan: Plan, figures: Figures) -> None:
+    with tempfile.TemporaryDirectory(prefix="bench-") as base:
+        clusters = {"ours": Cluster(Path(base, "ours"), gateways={GATEWAY: ZONE})}
+        if plan.compares:
+            with figures.unless_missing(targets.LAST_RELEASE):
+                release = await asyncio.to_thread(baseline.install, releases.PREVIOUS)
+                clusters[targets.LAST_RELEASE] = releases.InstalledCluster(Path(base, "last"), release, has_group=False)
+        for name, cluster in clusters.items():
+            profiles = await calls.count(cluster)
+            calls.save(profiles, _PROFILES / cluster.base.name)
+            for key, profile in profiles.items():
+                figures.calls.setdefault(key, {})[name] = sum(profile.values())
+    create = figures.calls[load.CREATE, calls.LEADER]["ours"]
+    figures.targets.append(Target("Python calls for a create at the leader", create, targets.CREATE_CALLS_MAX, False))
+    print(f"  the calls by function are in {_PROFILES}", flush=True)
 
 
 async def image_data(plan: Plan, figures: Figures) -> None:
@@ -271,6 +292,7 @@ async def failover(plan: Plan, figures: Figures) -> None:
 PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
     "gateway": gateway_and_glance,
+    "calls": python_calls,
     "data": image_data,
     "dedup": deduplication,
     "drain": drain_after_outage,

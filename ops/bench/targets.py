@@ -32,6 +32,8 @@ REGISTRY: dict[tuple[Work, int], float | None] = {
 GATEWAY: dict[tuple[Work, int], float | None] = {
     (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,
 }  # fmt: skip
+LAST_RELEASE = "last release"
+CREATE_CALLS_MAX = 1300
 DRAIN_RATIO_MIN = 2.5
 DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8
@@ -131,6 +133,8 @@ class Figures:
     comparisons: list[Comparison] = field(default_factory=list)
     targets: list[Target] = field(default_factory=list)
     costs: list[Cost] = field(default_factory=list)
+    # Python calls for one operation: by work and role of the server, then by release, ours first.
+    calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     # Of the registry, in all turns.
     elections: int = 0

@@ -25,7 +25,6 @@ Profiles = dict[tuple[Work, str], Profile]
 _ROUNDS, _REQUESTS, _BATCHES = 3, 50, 3
 # Long timers keep most heartbeats out of the count.
 _TIMING = """
-[timing]
 tick_s = 0.5
 heartbeat_s = 0.5
 raft_min_timeout_s = 2
@@ -35,6 +34,8 @@ link_silence_s = 10
 link_ping_s = 2
 scrub_step_s = 60
 """
+# Counting is slow, and would split a list into several turns.
+_GATEWAY_LIMITS = "list_turn_max_s = 1\n"
 
 
 async def count(cluster: Cluster) -> Profiles:
@@ -47,8 +48,13 @@ async def count(cluster: Cluster) -> Profiles:
         profiles = await _of_works(cluster, await registry.system(cluster), works, peers)
         await asyncio.to_thread(cluster.start_gateways)
         gateway = await images_api.gateway(cluster)
-        await asyncio.to_thread(cluster.kill, *cluster.peers)  # the size of the drain's batches would vary
-        return profiles | await _of_works(cluster, gateway, [*gateway.reads, load.POST], {GATEWAY: images_api.GATEWAY})
+        try:
+            for peer in cluster.peers:  # the drain's batches and the changefeed would vary
+                cluster.processes[peer].send(signal.SIGSTOP)
+            roles = {GATEWAY: images_api.GATEWAY}
+            return profiles | await _of_works(cluster, gateway, [*gateway.reads, load.POST], roles)
+        finally:
+            await asyncio.to_thread(cluster.kill, *cluster.peers)
 
 
 def _restart_counted(cluster: Cluster) -> None:
@@ -58,9 +64,14 @@ def _restart_counted(cluster: Cluster) -> None:
         option = process.command.index("-m")
         process.command[option : option + 1] = ["-c", source, str(cluster.base / f"{name}.calls")]
     for peer in cluster.peers:
-        config = cluster.wiring.peer_dir(peer) / "raftreg.toml"
-        config.write_text(config.read_text(encoding="utf-8").replace("\n[timing]\n", "\n") + _TIMING, encoding="utf-8")
+        _configure(cluster.wiring.peer_dir(peer) / "raftreg.toml", "[timing]\n", _TIMING)
+    _configure(cluster.wiring.gateway_dir(images_api.GATEWAY) / "zonegw.toml", "[limits]\n", _GATEWAY_LIMITS)
     cluster.start_and_wait(*cluster.peers)
+
+
+def _configure(file: Path, table: str, settings: str) -> None:
+    before, _, after = file.read_text(encoding="utf-8").partition(table)
+    file.write_text(before + table + settings + after, encoding="utf-8")
 
 
 async def _of_works(cluster: Cluster, system: System[Any], works: Iterable[Work], roles: Mapping[str, str]) -> Profiles:

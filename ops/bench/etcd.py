@@ -143,7 +143,7 @@ async def running() -> AsyncIterator[System[Grpc]]:
         connection.close()
         works = {
             load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
-            load.READ: requests.read,
+            load.READ: requests.read, load.SHARED_IDS: requests.allocate,
         }  # fmt: skip
         yield System(NAME, version, members, requests.connect, works)
 

@@ -47,6 +47,7 @@ class Work:
 
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
+SHARED_IDS = Work("shared-id", "ID, tasks that share one client")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
 GET_UNCACHED, LIST_UNCACHED = Work("get-uncached", "uncached GET"), Work("list-uncached", f"uncached list of {LISTED}")
 DRAIN = Work("drain", "drain after an outage")
@@ -82,10 +83,16 @@ class System(Generic[C]):
     settle: Callable[[], Awaitable[None]] = _nothing
     images: Server | None = None  # its Images API
     reads: Mapping[Work, Reads] = field(default_factory=dict)  # those of `requests` that wrk can send
+    # Works in which all tasks use one client of a library.
+    shared: Mapping[Work, Callable[[], contextlib.AbstractAsyncContextManager[Client]]] = field(default_factory=dict)
 
     @contextlib.asynccontextmanager
     async def clients(self, work: Work, count: int) -> AsyncIterator[list[Client]]:
-        """Clients with a connection each."""
+        """Clients with a connection each, unless the work is `shared`."""
+        if work in self.shared:
+            async with self.shared[work]() as client:
+                yield [client] * count
+            return
         connections = await self.connect(count)
         try:
             yield [partial(self.requests[work], connection) for connection in connections]

@@ -174,8 +174,14 @@ async def _compare(
             if plan.works and work.key not in plan.works:
                 continue
             turn = wrk.turn if work in ours.reads and wrk.NAME not in figures.missing else load.turn
-            able = {one.name: partial(turn, one, work, clients, plan.turn_s) for one in systems if work in one.requests}
+            able = {
+                one.name: partial(turn, one, work, clients, plan.turn_s)
+                for one in systems
+                if work in {*one.requests, *one.shared}
+            }
             held = dict.fromkeys(name for name in others if name in able) | plan.to_baseline(ratio_min)
+            if etcd.NAME in able:
+                held[etcd.NAME] = targets.TO_ETCD[work, clients]
             await _in_turns(plan, figures, Comparison(work, clients, {}, held), able)
             figures.load_s += plan.turns * plan.turn_s
 

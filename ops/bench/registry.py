@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
+from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
 import msgspec
@@ -84,6 +86,16 @@ class _Requests:
     async def allocate(self, connection: Http) -> None:
         self._numbers.add(_decoded(await connection.ask(_ID.replace(_BLANK, new_uuid())), _Ids).first)
 
+    @contextlib.asynccontextmanager
+    async def sharing(self) -> AsyncIterator[load.Client]:
+        self._numbers.clear()
+        async with self._cluster.client() as client:
+
+            async def allocate() -> None:
+                self._numbers.add((await client.allocate_ids())[0])
+
+            yield allocate
+
     async def read(self, connection: Http) -> None:
         uuid = next(self._to_read)
         answer = await connection.ask(_READ.replace(_BLANK, uuid))
@@ -101,7 +113,8 @@ async def system(cluster: Cluster) -> System[Http]:
         load.CREATE: requests.create, load.CREATE_BATCH: requests.create_batch, load.ID: requests.allocate,
         load.READ: requests.read,
     }  # fmt: skip
-    return System(NAME, commit(), [cluster.processes[peer] for peer in cluster.peers], requests.connect, works)
+    processes = [cluster.processes[peer] for peer in cluster.peers]
+    return System(NAME, commit(), processes, requests.connect, works, shared={load.SHARED_IDS: requests.sharing})
 
 
 def term(cluster: Cluster) -> int:

@@ -17,6 +17,7 @@ from ops.bench.load import (
     LIST_UNCACHED,
     POST,
     READ,
+    SHARED_IDS,
     Missing,
     Turn,
     Work,
@@ -27,6 +28,11 @@ BASELINE, BASELINE_COMMIT = "earlier release", "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,
+    (SHARED_IDS, 64): None,
+}  # fmt: skip
+TO_ETCD = {
+    (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 0.8, (CREATE, 1): 0.4, (CREATE, 64): 0.75, (CREATE_BATCH, 16): 0.35,
+    (SHARED_IDS, 64): 3.0,
 }  # fmt: skip
 # Reads come first, while all systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {
@@ -71,6 +77,8 @@ class Comparison:
 
     @property
     def title(self) -> str:
+        if self.work == SHARED_IDS:
+            return f"ID, {self.clients} tasks that share one client"
         return f"{self.work.name}, {self.clients} client{'s' if self.clients > 1 else ''}"
 
     @property

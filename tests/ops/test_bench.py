@@ -225,7 +225,7 @@ async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> N
     # One peer has no elections on a busy machine.
     async with peers.running(peers=("a",), gateways={images_api.GATEWAY: images_api.ZONE}) as cluster:
         for system in (await registry.system(cluster), await images_api.gateway(cluster)):
-            for work in system.requests:
+            for work in (*system.requests, *system.shared):
                 async with system.clients(work, 2) as clients:
                     await asyncio.gather(*(client() for client in clients))
             await system.settle()
@@ -249,3 +249,13 @@ async def test_a_write_and_a_linearizable_read_wait_for_the_round_trip_between_t
     assert min(found.write_s, found.leader_read_s, found.follower_read_s) >= 0.02
     assert found.describe().startswith("20 ms between peers: a create takes ")
     assert create_bytes > 0
+
+
+@pytest.mark.release
+@pytest.mark.slow
+async def test_a_create_stays_within_its_python_calls_and_every_request_is_counted():
+    figures = Figures()
+    await parts.python_calls(dataclasses.replace(parts.QUICK, compares=False), figures)
+    assert [target.result for target in figures.targets] == ["reached"]
+    assert len(figures.calls) == 13
+    assert all(calls["ours"] > 10 for calls in figures.calls.values())

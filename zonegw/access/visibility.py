@@ -10,9 +10,9 @@ def may_see(who: Identity, image: Access) -> bool:
     """Whether `who` may see the image: as its owner, an administrator or a member in any status; a public or community
     image is visible to all, and so is a shared one that had no owner in Glance."""
     return (
-        who.is_admin
-        or image["owner"] == who.project
+        image["owner"] == who.project
         or image["visibility"] in ("public", "community")
+        or who.is_admin
         or is_shared_with(image, who.project)
         or (image["visibility"] == "shared" and "ownerless" in image)
     )

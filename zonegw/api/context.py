@@ -67,11 +67,13 @@ def content_type(request: web.Request) -> str:
 class _ImageList:
     """The text `{"images": [...], **others}` in pieces."""
 
-    def __init__(self) -> None:
+    def __init__(self, encode: Callable[[Image], bytes]) -> None:
+        self._encode = encode
         self._pieces: list[bytes] = []
         self._begun, self._size = [b'{"images":['], 0
 
-    def add(self, encoded: bytes) -> None:
+    def add(self, image: Image) -> None:
+        encoded = self._encode(image)
         if self._pieces or self._size:
             self._begun.append(b",")
         self._begun.append(encoded)
@@ -91,8 +93,8 @@ async def images_text(
 ) -> list[bytes]:  # fmt: skip
     """The pieces of `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up
     other requests."""
-    text = _ImageList()
-    await turns.apply(identity(request).project, lambda image: text.add(encode(image)), images)
+    text = _ImageList(encode)
+    await turns.apply(identity(request).project, text.add, images)
     return text.ended(others)
 
 

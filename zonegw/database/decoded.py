@@ -37,8 +37,8 @@ class DecodedImages:
 
     def get(self, key: bytes, rows: Rows) -> Image | None:
         """The image that was made of these rows, if it is kept."""
-        kept = self._images.get(key)
-        return cast("Image", kept) if kept is not None and kept.rows == rows else None
+        kept: Any = self._images.get(key)
+        return kept if kept is not None and kept.rows == rows else None
 
     def keep(self, key: bytes, rows: Rows, image: Image) -> Image:
         """Keep the image that was made of these rows, in place of an earlier version; returns it as it is kept."""

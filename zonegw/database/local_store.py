@@ -82,22 +82,16 @@ class _LocalTxn(Txn):
     ) -> Iterator[tuple[bytes, bytes]]:
         with self._txn.cursor(db=self._dbs[table]) as cursor:
             if reverse:
-                yield from self._backwards(cursor, start, end)
+                found = cursor.last() if end is None or not cursor.set_range(end) else cursor.prev()
+                for key, value in cursor.iterprev() if found else ():
+                    if key < start:
+                        return
+                    yield key, value
             elif cursor.set_range(start):
                 for key, value in cursor.iternext():
                     if end is not None and key >= end:
                         return
                     yield key, value
-
-    @staticmethod
-    def _backwards(cursor: Any, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        found = cursor.last() if end is None or not cursor.set_range(end) else cursor.prev()
-        if not found:
-            return
-        for key, value in cursor.iterprev():
-            if key < start:
-                return
-            yield key, value
 
     def count(self, table: str) -> int:
         return int(self._txn.stat(self._dbs[table])["entries"])

@@ -79,6 +79,8 @@ class Activity:
         """The same for an image that was just read from the committed view: nothing is ahead of its rows."""
         uuid = image["uuid"]
         job = self.jobs.latest_committed(uuid)
+        if job is None and image["status"] != "queued":
+            return image
         transfer = self._transfer(self._store.committed(), uuid, job) if self._arrivals.may_have(uuid) else None
         return self._present(image, transfer, job, self.staged.committed_size(uuid))
 

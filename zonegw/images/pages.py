@@ -194,7 +194,8 @@ async def _walked_page(
             if image is not None:
                 found.append(image)
                 size += _size(image)
-            if len(found) >= query.limit or size >= limits.page_max_bytes or _is_long(found, scanned, limits):
+            is_full = len(found) >= query.limit or size >= limits.page_max_bytes
+            if is_full or (scanned >= limits.list_scan_max and _is_long(found, scanned, limits)):
                 return Page(found, uuid, place, size)
             if turn.is_over():
                 break
@@ -248,7 +249,11 @@ def _listed(
     """The image with its present status, if it belongs into the list. `scopes` are those of the list, if the image was
     not found in them."""
     image = substitutes.read(images, txn, query, uuid)
-    if image is None or not query.matches(shown := images.present(image)) or not images.lists(who, image):
+    if (
+        image is None
+        or not query.matches(shown := images.activity.present_committed(image))
+        or not images.lists(who, image)
+    ):
         return None
     return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
 

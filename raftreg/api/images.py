@@ -236,7 +236,7 @@ def _operation(operation: Any, position: int, caller: Caller) -> Document:
     """Return one operation of a batch as a command. Its actor is always the caller."""
     if not isinstance(operation, dict) or operation.get("op") not in _BATCH_OPS:
         raise errors.BadRequest(f"operation {position}: `op` must be one of {', '.join(_BATCH_OPS)}")
-    command = {name: value for name, value in operation.items() if name != "actor"}
+    command = operation.copy()
     if command["op"] == "create_image":
         command = _creation(command, caller, command.get("key"))
     command["actor"] = caller.actor

@@ -113,7 +113,7 @@ class Host(ABC):
         self._ticks = TickLoop(
             self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=fatal, every_period=self._every_period,
             after_tick=self._after_tick, more_to_come=self._batch_grows, rest_s=self._rest_s, watched=runtime.threads,
-            before_tick=self._before_tick,
+            before_tick=self._before_tick, due_in_s=self.raft.due_in_s,
         )  # fmt: skip
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
         self.reads = Reads(

@@ -123,8 +123,9 @@ class Leadership:
         return errors.NoQuorum(f"{self._raft.name} knows no leader: {why_no_leader(self._raft)}", not_connected=away)
 
     def _situation(self) -> tuple[int, str | None, bool]:
-        leader = self._raft.leader
-        return self._raft.term, leader, leader is not None and self._raft.is_connected(leader)
+        status = self._raft.status
+        leader = status.leader
+        return status.core.term, leader, leader in status.connected
 
     def after_tick(self) -> None:
         """Wake waiting requests when leadership has changed, and continue a transfer."""

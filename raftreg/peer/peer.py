@@ -129,8 +129,8 @@ class Peer(Host):
     def _ticked(self, seconds: float) -> None:
         for tick_listener in self._tick_listeners:
             tick_listener(seconds)
-        if self.raft.applied != self._applied_before:
-            self._applied_before = self.raft.applied
+        if (applied := self.raft.core.applied) != self._applied_before:
+            self._applied_before = applied
             for listener in self._apply_listeners:
                 listener()
 

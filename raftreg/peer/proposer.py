@@ -196,9 +196,9 @@ class Proposer:
         packer.pack_array_header(3)
         packer.pack(ENTRY_VERSION)
         packer.pack(self._now_us())
-        packer.pack_array_header(sum(len(submission.commands) for submission in batch))
-        header: bytes = packer.bytes()
-        return header + b"".join(command for submission in batch for command in submission.commands)
+        commands = [command for submission in batch for command in submission.commands]
+        packer.pack_array_header(len(commands))
+        return b"".join([packer.bytes(), *commands])
 
     def _applied(self, number: int, results: list[Result]) -> None:
         batch = self._in_flight.pop(number, None)

@@ -25,6 +25,7 @@ class TickLoop:
     """Runs ticks on the event loop in which it is started. `after_tick(seconds)` is called after each of them, and
     `every_period` once per `tick_s` after that. A tick that is due waits a bounded time while `more_to_come()`.
     `rest_s()` says after a tick for how long none is needed without a `wake`; periods pause for that time.
+    `due_in_s()` may ask for a tick before the period ends.
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
     """
@@ -42,8 +43,9 @@ class TickLoop:
         rest_s: Callable[[], float] = lambda: 0.0,
         watched: bool = True,
         before_tick: Callable[[], None] = lambda: None,
+        due_in_s: Callable[[], float | None] = lambda: None,
     ) -> None:
-        self._before_tick = before_tick
+        self._before_tick, self._due_in_s = before_tick, due_in_s
         self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
         self._fatal, self._every_period, self._after_tick = fatal, every_period, after_tick
         self._more_to_come, self._rest_s, self._watched = more_to_come, rest_s, watched
@@ -54,6 +56,7 @@ class TickLoop:
         self._started_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
+        self._early_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Call within a running event loop."""
@@ -98,21 +101,26 @@ class TickLoop:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        self._due = False
-        if self._loop is None:
+        self._due, loop = False, self._loop
+        if loop is None:
             return
+        if self._early_timer is not None:
+            self._early_timer.cancel()
+        # A `wake` within the tick may begin the next period.
+        period_over, self._period_over = self._period_over, False
         self._started_at = started = time.monotonic()
         try:
             self._before_tick()
-            again = self._raft.tick()
+            again = self._raft.tick(period_over)
         except Exception as error:
             self.stop()  # what this tick wanted to send must never leave
             damage = isinstance(error, DAMAGE)
             self._fatal(str(self._raft.store.damaged(str(error))) if damage else f"a tick failed: {error!r}")
             raise
         self._started_at = None
+        due_in_s = self._due_in_s()
+        self._early_timer = None if due_in_s is None else loop.call_later(due_in_s, self.wake)
         self._after_tick(time.monotonic() - started)
-        period_over, self._period_over = self._period_over, False
         if period_over:
             self._every_period()
         if again:

@@ -17,7 +17,7 @@ _clock: Callable[[], float] = _machine_clock
 
 def now() -> float:
     """Seconds since an arbitrary moment, for timeouts."""
-    return _clock()
+    return time.clock_gettime(time.CLOCK_MONOTONIC_RAW) if _clock is _machine_clock else _clock()
 
 
 def age_now() -> float:

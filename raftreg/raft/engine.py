@@ -6,6 +6,7 @@ places are marked SEAM. Its source is pinned by hash, and the private names that
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import inspect
 import logging
@@ -20,6 +21,7 @@ from pysyncobj.transport import Transport
 
 from raftreg.config import APPEND_BATCH_BYTES, ENTRY_BYTES_MAX, Timing
 from raftreg.raft.clock import now
+from raftreg.raft.commit_notices import CommitNotices
 from raftreg.raft.journal import MEMBERS, Journal
 from raftreg.raft.pace import Pace
 from raftreg.raft.snapshots import Snapshots
@@ -44,9 +46,11 @@ _PRIVATE_FIELDS = (
     "connectedNodes",
     "otherNodes",
     "raftState",
+    "raftCurrentTerm",
 )
 _REGULAR = b"\0"
 _NEVER = 1 << 62
+_NODES_CACHED = 1024
 __all__ = ["APPEND_BATCH_BYTES", "ENTRY_BYTES_MAX", "Core", "assert_engine", "payload_of", "regular_entry"]
 
 Send = Callable[[str, Any], bool]
@@ -64,8 +68,19 @@ def payload_of(command: bytes) -> bytes | None:
     return command[1:] if command[:1] == _REGULAR else None
 
 
+class _Peer(str, Node):  # type: ignore[misc]
+    """A peer as pysyncobj's key. Its own class is hashed and compared in Python, a hundred times for each write."""
+
+    id = property(str.__str__)
+
+
+_node = functools.lru_cache(_NODES_CACHED)(_Peer)
+
+
 class _Port(Transport):  # type: ignore[misc]
     """The transport of one Core: pysyncobj sends through `send`, and learns of links and messages by its callbacks."""
+
+    ready = True
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -98,6 +113,15 @@ class Core(SyncObj):  # type: ignore[misc]
     leader, and may `queue` new entries. All peers are addressed by name.
     """
 
+    # SEAM: the private fields that are read in every tick.
+    _SyncObj__raftCurrentTerm: int
+    _SyncObj__raftLastApplied: int
+    _SyncObj__raftCommitIndex: int
+    _SyncObj__raftLeader: _Peer | None
+    _SyncObj__noopIDx: int | None
+    _SyncObj__newAppendEntriesTime: float
+    _SyncObj__raftNextIndex: dict[str, int]
+
     def __init__(
         self,
         name: str | None,
@@ -114,17 +138,20 @@ class Core(SyncObj):  # type: ignore[misc]
         self._journal, self._apply, self._take_entries = journal, apply, take_entries
         self._members, self._may_stand = members, may_stand
         self._port = _Port()
+        self.is_leader = False
+        self.notices = CommitNotices(timing)
         self._role_listeners: list[Callable[[], None]] = []
-        me = None if name is None else Node(name)
+        me = None if name is None else _node(name)
         with _replaced_parts(journal, snapshots):
             super().__init__(
-                me, list(map(Node, others)), self._configuration(timing), nodeClass=Node, transport=self._port
+                me, list(map(_node, others)), self._configuration(timing), nodeClass=Node, transport=self._port
             )
         # SEAM: pysyncobj polls its sockets at the end of a tick, and has none here.
         self._poller = _NoPoller()
         missing = [name for name in _PRIVATE_FIELDS if not hasattr(self, _PRIVATE + name)]
         if missing:
             raise RuntimeError(f"pysyncobj lacks the private fields {', '.join(missing)}")
+        self._queued = self.private("commandsQueue")._FastQueue__queue  # SEAM
 
     def _configuration(self, timing: Timing) -> SyncObjConf:
         return SyncObjConf(
@@ -165,11 +192,13 @@ class Core(SyncObj):  # type: ignore[misc]
         return self._may_stand() and bool(super()._SyncObj__connectedToAnyone())
 
     def _checkCommandsToApply(self) -> None:
-        if self._isLeader():
+        if self.is_leader:
             self._take_entries()
-        super()._checkCommandsToApply()
+        if self._queued:  # pysyncobj would find out by an exception
+            super()._checkCommandsToApply()
 
-    def _role_changed(self, _old: int, _new: int) -> None:
+    def _role_changed(self, _old: int, new: int) -> None:
+        self.is_leader = new == engine._RAFT_STATE.LEADER
         for listener in self._role_listeners:
             listener()
 
@@ -185,25 +214,25 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def deliver(self, peer: str, message: Any) -> None:
         """Handle a message of a peer. It must be well-formed and delivered once, in order."""
-        self._port._onMessageReceived(Node(peer), message)
+        self._port._onMessageReceived(_node(peer), message)
 
     def voter_connected(self, peer: str) -> None:
-        self._port._onNodeConnected(Node(peer))
+        self._port._onNodeConnected(_node(peer))
 
     def voter_disconnected(self, peer: str) -> None:
-        self._port._onNodeDisconnected(Node(peer))
+        self._port._onNodeDisconnected(_node(peer))
 
     def observer_connected(self, peer: str) -> None:
-        self._port._onReadonlyNodeConnected(Node(peer))
+        self._port._onReadonlyNodeConnected(_node(peer))
 
     def observer_disconnected(self, peer: str) -> None:
         """From now on an acknowledgement of this observer would raise KeyError."""
-        self._port._onReadonlyNodeDisconnected(Node(peer))
-        self.private("lastResponseTime").pop(Node(peer), None)  # the only thing that pysyncobj keeps of it
+        self._port._onReadonlyNodeDisconnected(_node(peer))
+        self.private("lastResponseTime").pop(_node(peer), None)  # the only thing that pysyncobj keeps of it
 
     def set_others(self, voters: Iterable[str]) -> None:
         """Count these voters, beside this node, from now on."""
-        before, after = self.private("otherNodes"), set(map(Node, voters))
+        before, after = self.private("otherNodes"), set(map(_node, voters))
         for node in after - before:
             self.private("raftNextIndex")[node] = self._journal.last_index
             self.private("raftMatchIndex")[node] = 0
@@ -229,31 +258,27 @@ class Core(SyncObj):  # type: ignore[misc]
     # -- term, role and log ---------------------------------------------------------------------------------------
 
     @property
-    def is_leader(self) -> bool:
-        return bool(self._isLeader())
-
-    @property
     def is_leader_or_candidate(self) -> bool:
         return bool(self.private("raftState") != engine._RAFT_STATE.FOLLOWER)
 
     @property
     def leader(self) -> str | None:
         """The leader of the current term as far as this node knows, also when it has been silent for long."""
-        node = self._getLeader()
+        node = self._SyncObj__raftLeader
         return None if node is None else str(node.id)
 
     @property
     def term(self) -> int:
-        return int(self.raftCurrentTerm)
+        return self._SyncObj__raftCurrentTerm
 
     @property
     def applied(self) -> int:
-        return int(self.raftLastApplied)
+        return self._SyncObj__raftLastApplied
 
     @property
     def commit_index(self) -> int:
         """pysyncobj's own commit index may step back while a message is handled; the applied index never does."""
-        return max(int(self.raftCommitIndex), self.applied)
+        return max(self._SyncObj__raftCommitIndex, self._SyncObj__raftLastApplied)
 
     def resume(self, applied: int) -> None:
         """Call right after construction: the state has applied up to this index, so no entry is applied twice."""
@@ -275,7 +300,7 @@ class Core(SyncObj):  # type: ignore[misc]
     @property
     def noop_index(self) -> int:
         """Index of the entry with which this leader's term began; 0 before there was one."""
-        return self.private("noopIDx") or 0
+        return self._SyncObj__noopIDx or 0
 
     def last_index(self) -> int:
         return self._journal.last_index
@@ -300,56 +325,56 @@ class Core(SyncObj):  # type: ignore[misc]
     # -- replication ----------------------------------------------------------------------------------------------
 
     def next_index(self, peer: str) -> int:
-        return int(self.private("raftNextIndex").get(Node(peer), 0))
+        return self._SyncObj__raftNextIndex.get(peer, 0)
 
     def set_next_index(self, peer: str, index: int) -> None:
-        node = Node(peer)
-        if node in self.private("raftNextIndex"):
-            self.private("raftNextIndex")[node] = index
+        if peer in self._SyncObj__raftNextIndex:
+            self._SyncObj__raftNextIndex[peer] = index
 
     def match_index(self, peer: str) -> int:
-        return int(self.private("raftMatchIndex").get(Node(peer), 0))
+        return int(self.private("raftMatchIndex").get(_node(peer), 0))
 
     def forget_match(self, peer: str) -> None:
         """A voter may have lost what it acknowledged to this leader; none of it counts any more."""
-        node = Node(peer)
+        node = _node(peer)
         if node in self.private("raftMatchIndex"):
             self.private("raftMatchIndex")[node] = 0
 
     def heard_from(self, peer: str) -> float:
         """When a voter last answered this leader, for the leader's check of its quorum."""
-        return float(self.private("lastResponseTime").get(Node(peer), 0.0))
+        return float(self.private("lastResponseTime").get(_node(peer), 0.0))
 
     def set_heard_from(self, peer: str, at: float) -> None:
-        self.private("lastResponseTime")[Node(peer)] = at
+        self.private("lastResponseTime")[_node(peer)] = at
 
     def pause(self, peer: str) -> None:
         """Send nothing to a connected peer until `resume_sending`; its link stays open."""
-        self.private("connectedNodes").discard(Node(peer))
+        self.private("connectedNodes").discard(_node(peer))
 
     def resume_sending(self, peer: str) -> None:
-        self.private("connectedNodes").add(Node(peer))
+        self.private("connectedNodes").add(_node(peer))
 
     def tick(self) -> bool:
         """Run pysyncobj. True if a leader's next tick has to send a new commit index.
 
         Clients get their answers before that. Under load the index leaves with new entries, and needs no message.
         """
-        applied, next_heartbeat = self.raftLastApplied, self.private("newAppendEntriesTime")
+        applied, sends_at = self._SyncObj__raftLastApplied, self._SyncObj__newAppendEntriesTime
         self.doTick(0)
-        has_sent = self.private("newAppendEntriesTime") != next_heartbeat
-        if has_sent or self.raftLastApplied == applied or not self.is_leader:
-            return False
-        self.send_soon()
-        return True
+        if self._SyncObj__newAppendEntriesTime != sends_at or not self.is_leader:
+            self.notices.sent()
+        elif self._SyncObj__raftLastApplied != applied:
+            self._SyncObj__newAppendEntriesTime = min(sends_at, self.notices.committed())
+            return self.notices.due_at is None
+        return False
 
     def sends_at(self) -> float:
         """After this time a leader's tick sends append_entries, also without new entries."""
-        return float(self.private("newAppendEntriesTime"))
+        return self._SyncObj__newAppendEntriesTime
 
     def send_soon(self) -> None:
         """Send append_entries with the next tick instead of the next heartbeat."""
-        self.set_private("newAppendEntriesTime", 0)
+        self._SyncObj__newAppendEntriesTime = 0
 
     def queue(self, entry: bytes, applied: Callable[[Any], None]) -> None:
         """Append one entry, with its first byte, to the log soon; `applied(result)` when it was applied in the term in
@@ -359,13 +384,16 @@ class Core(SyncObj):  # type: ignore[misc]
             if error == FAIL_REASON.SUCCESS:
                 applied(result)
 
+        self.notices.appended(len(entry))
         self.private("commandsQueue").put_nowait((entry, done))
 
     def transfer_leadership(self, to: str | None = None) -> bool:
         """Ask a voter, by default the one with the longest log, to stand at once; False when it lacks part of the
         log."""
         outcome: list[int] = []
-        self.transferLeadership(None if to is None else Node(to), callback=lambda _result, error: outcome.append(error))
+        self.transferLeadership(
+            None if to is None else _node(to), callback=lambda _result, error: outcome.append(error)
+        )
         return outcome == [FAIL_REASON.SUCCESS]
 
 

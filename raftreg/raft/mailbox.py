@@ -66,7 +66,7 @@ class Mailbox:
 
     def has_appends(self) -> bool:
         """Whether an append_entries waits in the outbox."""
-        return any(message["type"] == "append_entries" for _, message in self._outbox)
+        return bool(self._outbox) and any(message["type"] == "append_entries" for _, message in self._outbox)
 
     def release_appends(self) -> None:
         """Send the append_entries of a leader.

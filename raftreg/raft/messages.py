@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from types import UnionType
 from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, get_args, get_origin, get_type_hints
 
-import msgpack
+import msgspec
 
 from raftreg.storage.records import LogEntry, Position
 from raftreg.storage.snapshot_file import Chunk
@@ -257,7 +257,7 @@ class DamageStop(TypedDict):
 
 def encode_frame(message: Mapping[str, object]) -> bytes:
     """One frame on a link: length (4 bytes, big-endian) and msgpack."""
-    body: bytes = msgpack.packb(message)
+    body = msgspec.msgpack.encode(message)
     return LENGTH.pack(len(body)) + body
 
 
@@ -285,11 +285,17 @@ def has_fields(message: Message) -> bool:
     """Whether a message has the fields of its type, with their types. False for an unknown type."""
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
-    return fields is not None and all(name in message and _fits(message[name], hint) for name, hint in fields.items())
+    if fields is None:
+        return False
+    for name, hint in fields.items():
+        value = message.get(name, ...)
+        if not isinstance(value, hint) or (type(value) is int and not 0 <= value < NUMBER_MAX):
+            return False
+    return True
 
 
-def _fits(value: object, hint: type | UnionType) -> bool:
-    return isinstance(value, hint) and (type(value) is not int or 0 <= value < NUMBER_MAX)
+def _is_number(value: object) -> bool:
+    return isinstance(value, int) and 0 <= value < NUMBER_MAX
 
 
 def is_position(value: object) -> bool:
@@ -304,7 +310,12 @@ def is_raft_message(message: Message) -> bool:
 
 def is_well_formed(message: Message) -> bool:
     """Whether a decoded frame is one of the five Raft messages, with the fields and types that the core relies on."""
-    if message.get("type") not in _RAFT_FIELDS or "transmission" in message or not has_fields(message):
+    return has_fields(message) and has_raft_content(message)
+
+
+def has_raft_content(message: Message) -> bool:
+    """The same for a message that `has_fields`."""
+    if not is_raft_message(message):
         return False
     if message["type"] != "append_entries":
         return True
@@ -315,13 +326,13 @@ def is_well_formed(message: Message) -> bool:
 
 def _entries_are_well_formed(message: Message) -> bool:
     entries, index = message.get("entries"), message["prevLogIdx"]
-    if not isinstance(entries, list) or not _fits(index, int) or not _fits(message.get("prevLogTerm"), int):
+    if not isinstance(entries, list) or not _is_number(index) or not _is_number(message.get("prevLogTerm")):
         return False
     for entry in entries:
         index += 1
         if not isinstance(entry, list) or len(entry) != 3 or entry[1] != index:
             return False
-        if not isinstance(entry[0], bytes) or not entry[0] or not _fits(entry[2], int):
+        if not isinstance(entry[0], bytes) or not entry[0] or not _is_number(entry[2]):
             return False
     return True
 

@@ -39,7 +39,7 @@ from raftreg.raft.messages import (
     Message,
     RaftMessage,
     has_fields,
-    is_well_formed,
+    has_raft_content,
 )
 from raftreg.raft.observers import FROM_OBSERVERS, Observers
 from raftreg.raft.pace import Pace
@@ -190,7 +190,7 @@ class RaftNode:
 
     @property
     def is_leader(self) -> bool:
-        return self.status.is_leader
+        return self.core.is_leader
 
     @property
     def leader(self) -> str | None:
@@ -215,15 +215,15 @@ class RaftNode:
 
     @property
     def term(self) -> int:
-        return self.status.term
+        return self.core.term
 
     @property
     def commit_index(self) -> int:
-        return self.status.commit_index
+        return self.core.commit_index
 
     @property
     def applied(self) -> int:
-        return self.status.applied
+        return self.core.applied
 
     def match_index(self, peer: str) -> int | None:
         """Up to which index the log of a voter or observer is known to equal a leader's; None when not leading."""
@@ -306,40 +306,54 @@ class RaftNode:
 
     # -- one tick -------------------------------------------------------------------------------------------------
 
-    def tick(self) -> bool:
+    def tick(self, housekeeping: bool = True) -> bool:
         """Run one tick. True when another should follow at once: a single voter commits in the tick after, and a leader
-        sends its new commit index then, or a round for reads that had to wait."""
+        sends its new commit index then, or a round for reads that had to wait.
+
+        Of the ticks within one `tick_s`, only one needs to do the `housekeeping`.
+        """
         inbox, self._inbox = self._inbox, []
         for peer, message in inbox:
             self._handle(peer, message)
-        self.core.keep_pace(self.pace)
-        self._seek_votes()
+        if housekeeping:
+            self.core.keep_pace(self.pace)
+        if not self.core.is_leader:
+            self._seek_votes()
         self.reads.open_round()
         self.snapshots.begin_tick()
         announces = self.core.tick()
         self.transport.end_tick()
-        self._compact()
         self.reads.confirm()
-        if self.is_leader and self.membership_changes.none_pending():
-            self.recovery.tell_goals(self.reads.echoed)
-        self._finish_recovery()
-        self._help_others()
-        self.clocks.tick()
-        self._pace_reports.tick()
+        if housekeeping:
+            self._keep_house()
         self.digests.tick()
         if self.snapshots.damage is not None:
             self.damage.report(self.snapshots.damage)
         self.damage.tick()
         if self._failed is not None:
             raise RuntimeError(self._failed)  # pysyncobj may have swallowed the exception that came with it
-        if self.is_leader and self._term_on_disk == self.term:
+        if self.core.is_leader and self._term_on_disk == self.core.term:
             self._mailbox.release_appends()
         appended = self.journal.dirty
-        if appended or self.store.commit_wanted or self._applied_lags_on_disk():
+        if appended or self.store.commit_wanted or (housekeeping and self._applied_lags_on_disk()):
             self._commit()
         self._mailbox.release()
         self._complete()
         return (announces if self.others else appended) or self.reads.need_round
+
+    def _keep_house(self) -> None:
+        self._compact()
+        if self.is_leader and self.membership_changes.none_pending():
+            self.recovery.tell_goals(self.reads.echoed)
+        self._finish_recovery()
+        self._help_others()
+        self.clocks.tick()
+        self._pace_reports.tick()
+
+    def due_in_s(self) -> float | None:
+        """After a tick: seconds until one is needed for a commit index that waits; None if none waits."""
+        due_at = self.core.notices.due_at
+        return None if due_at is None else max(due_at - now(), _TIMER_SLACK_S)
 
     def rest_s(self) -> float:
         """After a tick: seconds for which no other is needed unless something arrives; 0 while work is under way."""
@@ -374,7 +388,7 @@ class RaftNode:
         return self.applied > self._applied_on_disk and now() - self._committed_at > _IDLE_COMMIT_S
 
     def _complete(self) -> None:
-        leader = self.is_leader
+        leader = self.core.is_leader
         if not leader:
             self.reads.abandon()
             self.membership_changes.abandon()
@@ -426,7 +440,7 @@ class RaftNode:
             self.core.adopt_term(self.term + _TERM_STEP_MAX)
         elif self._mailbox.handle(peer, message):
             pass
-        elif is_well_formed(message):
+        elif has_raft_content(message):
             self._deliver(peer, cast("RaftMessage", message))
         else:
             logger.warning("malformed %s from %s ignored", message["type"], peer)
@@ -448,7 +462,7 @@ class RaftNode:
             return
         if message["type"] == "next_node_idx":
             self._note_acknowledgement(peer, message)
-        applied, self.journal.replaced = self.applied, None
+        applied, self.journal.replaced = self.core.applied, None
         try:
             self.transport.deliver(peer, message)
         finally:
@@ -475,7 +489,7 @@ class RaftNode:
             self.elections.tell_term(peer)
 
     def _note_acknowledgement(self, peer: str, message: Acknowledgement) -> None:
-        if not self.is_leader or message[TERM] != self.term:
+        if not self.core.is_leader or message[TERM] != self.core.term:
             return
         self.transport.note_clock(peer, message.get(CLOCK))
         if not self._counts(peer):
@@ -488,7 +502,7 @@ class RaftNode:
         self.status.recovering_peers.discard(peer)
         self.recovery.forget_goal(peer)
         if message["success"] and message["next_node_idx"] - 1 <= self.journal.last_index:
-            self.positions.acknowledged(peer, self.term, message["next_node_idx"] - 1)
+            self.positions.acknowledged(peer, message[TERM], message["next_node_idx"] - 1)
 
     def _counts(self, peer: str) -> bool:
         """Whether an acknowledgement of this peer confirms the leader and is a promise."""

@@ -35,6 +35,7 @@ class Pace:
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
+        self.configured_max_s = timing.raft_max_timeout_s
         self.stalls = Stalls(timing)
         self._others: dict[str, float] = {}
         self._quicker: dict[str, int] = {}  # voters with quicker disks, and for how many commits that was so

@@ -35,4 +35,5 @@ class PaceReports:
 
     def _on_report(self, peer: str, message: PaceReport) -> None:
         self._pace.heard(peer, message["slowest_s"])
+        self._status.core.keep_pace(self._pace)
         self._status.note_recovery(peer, message["recovering"])

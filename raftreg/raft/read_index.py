@@ -48,7 +48,7 @@ class ReadIndex:
     @property
     def need_round(self) -> bool:
         """Whether the next tick of a leader would send a round for waiting reads."""
-        return self._status.is_leader and self._rounds.may_open
+        return self._status.core.is_leader and self._rounds.may_open
 
     def echoed(self, peer: str) -> int:
         """The latest round of this term that a voter has acknowledged; 0 for none."""
@@ -62,7 +62,7 @@ class ReadIndex:
     def ask(self, complete: Complete) -> None:
         """See `RaftNode.read_index`."""
         status = self._status
-        if status.is_leader and not self._damage.stopping:
+        if status.core.is_leader and not self._damage.stopping:
             self._rounds.ask(complete)
             return
         leader = None if self._damage.stopping else status.leader
@@ -77,11 +77,11 @@ class ReadIndex:
     def open_round(self) -> None:
         """Number the append_entries of this tick. Waiting reads go with them and cause a heartbeat."""
         status = self._status
-        if not status.is_leader:
+        if not status.core.is_leader:
             return
         confirmed_at = self._rounds.confirmed_at if status.has_applied_own_term() else None
         self._round = self._transport.open_round(None if confirmed_at is None else age_now() - confirmed_at)
-        if self._rounds.open(self._round, self.committed()):
+        if self._rounds.may_open and self._rounds.open(self._round, self.committed()):
             status.core.send_soon()
 
     def committed(self) -> int:
@@ -91,7 +91,7 @@ class ReadIndex:
     def confirm(self) -> None:
         """After pysyncobj's tick: answer the reads that a majority has confirmed."""
         status = self._status
-        if not status.is_leader:
+        if not status.core.is_leader:
             self._freshness.note(status.applied)
             return
         if not status.others or self._mailbox.has_appends():
@@ -130,7 +130,7 @@ class ReadIndex:
         def answer(index: int | None) -> None:
             self._mailbox.say_now(peer, ReadIndexReply(type="read_index_reply", id=number, index=index))
 
-        if self._status.is_leader and not self._damage.stopping:
+        if self._status.core.is_leader and not self._damage.stopping:
             self._rounds.ask(answer, peer)
         else:
             answer(None)

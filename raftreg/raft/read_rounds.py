@@ -94,7 +94,7 @@ class ReadRounds:
     def confirm(self, own: int, recovering: Collection[str], majority: int) -> Completions:
         """The reads that a majority has confirmed, with this leader. Recovering voters do not count: they may have
         forgotten a vote."""
-        echoes = sorted((n for peer, n in self._echoed.items() if peer not in recovering), reverse=True)
+        echoes = sorted([n for peer, n in self._echoed.items() if peer not in recovering], reverse=True)
         confirmed = [own, *echoes][majority - 1] if len(echoes) >= majority - 1 else 0
         while self._sent_at and self._sent_at[0][0] <= confirmed:
             self.confirmed_at = self._sent_at.popleft()[1]

@@ -29,7 +29,8 @@ class Stalls:
 
     def end(self) -> float:
         """A tick begins. Returns by how much it is overdue."""
-        seconds = self.present_s
-        self._begins_at = now() + self._usual_s
+        at = now()
+        seconds = max(0.0, at - self._begins_at)
+        self._begins_at = at + self._usual_s
         self._ended_s += seconds
         return seconds

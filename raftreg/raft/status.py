@@ -59,8 +59,12 @@ class Status:
     @property
     def leader(self) -> str | None:
         """Name of the leader as far as this node knows; None after an election timeout without a message of it."""
-        silent = not self.is_leader and self.leader_silence_s >= self._pace.election_max_s
+        silent = not self.core.is_leader and self._is_leader_silent()
         return None if silent else self.core.leader
+
+    def _is_leader_silent(self) -> bool:
+        is_recent = now() - self._leader_heard_at < self._pace.configured_max_s  # nearly always, and quick to find out
+        return not is_recent and self.leader_silence_s >= self._pace.election_max_s
 
     @property
     def leader_silence_s(self) -> float:
@@ -82,7 +86,7 @@ class Status:
     def has_applied_own_term(self) -> bool:
         """Whether this is a leader whose state includes every committed entry. A new leader has them in its log, but
         not in its state before its first own entry is applied."""
-        return self.is_leader and self.applied >= self.core.noop_index
+        return self.core.is_leader and self.core.applied >= self.core.noop_index
 
     def is_voter(self, peer: str) -> bool:
         member = self.members.effect.members.get(peer)

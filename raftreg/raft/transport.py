@@ -198,9 +198,10 @@ class RaftTransport:
         self._window.answered(peer, matches or 0)
         if message.get(RECOVERING) and message["success"]:
             message["success"] = False  # a voter that may have forgotten promises commits nothing
-        before, heard = self._core.next_index(peer), self._core.heard_from(peer)
+        before = self._core.next_index(peer)
+        heard = self._core.heard_from(peer) if message.get(RECOVERING) else None
         self._core.deliver(peer, message)
-        if message.get(RECOVERING):
+        if heard is not None:
             self._core.set_heard_from(peer, heard)  # nor is it part of a quorum
         if message["success"]:
             self._snapshots.cancel(peer)  # its log fits: it needs no snapshot, even if a late reset asked for one

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, cast, get_args
+from typing import Any, get_args
 
 from raftreg.service import findings, public_images
 from raftreg.service.recovery_points import DISK_FORM, ORDER_FORM
@@ -488,7 +488,7 @@ def validate(command: Any, level: int | None = None, *, in_session: bool = False
     if check is None:
         raise Invalid(f"op {shown(op)} is not known; known are {', '.join(sorted(known))}")
     check(command, op)
-    valid = cast(Command, command)
+    valid: Command = command  # type: ignore[assignment]  # checked
     if valid["op"] == "create_image":
         _check_create(valid, rules_at(level))
     if valid["op"] == "begin_epoch" and (valid.get("id_floor") or 0) >= valid["epoch"] * EPOCH_IDS:

@@ -183,9 +183,9 @@ class ImageRules:
             raise Invalid(f"{name} names a tag twice")
 
     def properties(self, value: Any, name: str) -> None:
-        self._check_items(value, name)
-        if _are_usual(value):
+        if type(value) is dict and len(value) <= self.items_max and _are_usual(value):
             return
+        self._check_items(value, name)
         for key, item in value.items():
             self.label(key, "the name of a property")
             self.value(item, f"property {key}")

@@ -126,7 +126,7 @@ def save_new(
     packed = packed_row(ctx, image)
     number = ctx.issue(1) if number is None else number
     ctx.next_revision()
-    if ctx.head.format >= image_rows.LEVEL:
+    if (level := ctx.head.format) >= image_rows.LEVEL:
         ctx.insert(image_key(number), compact_row(image))
         ctx.reindex(number, None, image)
     else:
@@ -138,7 +138,7 @@ def save_new(
         ctx.charge(project)
     if "replication" in image:
         replication.count(ctx, None, image)
-    if ctx.head.format >= backups.LEVEL:
+    if level >= backups.LEVEL:
         servers.follow(ctx, None, image)
     ctx.head.images += 1
     _record(ctx, command, image, packed, [], None)

@@ -38,7 +38,7 @@ from raftreg.state.rules import apply_rules, set_rule
 from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
 from raftreg.state.servers.changes import forget_servers, record_drill, report_servers, set_doubts, set_places
 from raftreg.state.sessions import open_session, session_operation
-from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_head, unpack
+from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_shared_head, unpack
 from raftreg.state.validation import digest, recompute_digest, validate_state
 from raftreg.state.zones import register_gateway, register_zone, set_zone_lease
 
@@ -136,7 +136,7 @@ def _decode(payload: bytes) -> tuple[int, list[Any]]:
 
 def applied_index(view: View) -> int:
     """Return the index of the last applied entry; 0 for an empty state."""
-    return read_head(view).applied
+    return read_shared_head(view).applied
 
 
 # -- the command --------------------------------------------------------------------------------------------------

@@ -112,6 +112,7 @@ class Store:
         program: Program = REGISTRY,
     ) -> None:
         self._read_only = read_only
+        self._pack = msgpack.Packer().pack  # `packb` allocates a large buffer for each call
         self.program = program
         self.path = store_path(data_dir)
         self.data_dir = Path(data_dir)
@@ -271,7 +272,7 @@ class Store:
         return default if row is None else msgpack.unpackb(unseal(key, bytes(row)))
 
     def _put_packed(self, key: bytes, value: Any) -> None:
-        self.txn.put(key, seal(key, msgpack.packb(value)), db=self._meta)
+        self.txn.put(key, seal(key, self._pack(value)), db=self._meta)
 
     def hard_state(self) -> tuple[int, str | None]:
         """(current term, name voted for in it)."""

@@ -25,7 +25,7 @@ class Busy:
         self.loop: TickLoop | None = None
         self.ticked = asyncio.Event()
 
-    def tick(self) -> bool:
+    def tick(self, _housekeeping: bool) -> bool:
         assert self.loop is not None
         until = time.monotonic() + self.seconds
         while time.monotonic() < until:
@@ -62,7 +62,7 @@ async def test_a_machine_that_was_suspended_during_a_tick_goes_on(monkeypatch: p
     monkeypatch.setattr(time, "monotonic", lambda: right() + ahead_s)
 
     class Suspended(Busy):
-        def tick(self) -> bool:
+        def tick(self, _housekeeping: bool) -> bool:
             nonlocal ahead_s
             ahead_s = 1000.0
             time.sleep(self.seconds)
@@ -100,16 +100,20 @@ class Resting:
         self.rest_s, self.now = rest_s, 0.0
         self.ticks: list[int] = []
         self.periods: list[int] = []
+        self.housekeeping: list[int] = []
+        self.due_in_s: list[float] = []
         self.events = SimulatedLoop("resting", lambda: self.now, Network({}, lambda: False), [])  # type: ignore[abstract]
         self.loop = TickLoop(
             cast(RaftNode, self), tick_s=0.01, tick_max_s=10.0, fatal=pytest.fail, rest_s=lambda: self.rest_s,
             every_period=lambda: self.periods.append(round(1000 * self.now)), watched=False,
+            due_in_s=lambda: self.due_in_s.pop() if self.due_in_s else None,
         )  # fmt: skip
         with self.events.running():
             self.loop.start()
 
-    def tick(self) -> bool:
+    def tick(self, housekeeping: bool) -> bool:
         self.ticks.append(round(1000 * self.now))
+        self.housekeeping += self.ticks[-1:] if housekeeping else []
         return False
 
     def run_until(self, at_s: float) -> None:
@@ -142,7 +146,18 @@ def test_messages_that_keep_a_node_resting_do_not_keep_its_periods_away() -> Non
         node.run_until(ms / 1000)
         node.loop.wake()
     node.run_until(0.04)
-    assert node.periods == [0, 12, 24, 36]
+    assert node.periods == node.housekeeping == [0, 12, 24, 36]
+
+
+@pytest.mark.parametrize(("is_woken", "expected"), [(False, [0, 3]), (True, [0, 1])])
+def test_a_node_gets_the_early_tick_that_it_asks_for_unless_another_comes_first(is_woken, expected):
+    node = Resting(0.05)
+    node.due_in_s = [0.003]
+    node.run_until(0.001)
+    if is_woken:
+        node.loop.wake()
+    node.run_until(0.009)
+    assert node.ticks == expected
 
 
 async def test_a_peer_rests_neither_beyond_its_pings_nor_while_somebody_waits(

@@ -277,7 +277,7 @@ class Collector:
             self._garbage.removed(txn, "garbage", key)
             self._garbage.add_copies(txn, key, name, left_at)
             if is_key(key) and self._own.may_have_manifests(name):
-                manifests.delete(txn, name, key)
+                manifests.delete(txn, name, key, row.get("image", "") if retention.is_revocable(row) else "")
             self._deletions.data_removed(txn, key, row)
         self._refused["garbage"].pop(key, None)
         if "ground" in row:

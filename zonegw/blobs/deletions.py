@@ -15,7 +15,7 @@ from typing import Protocol
 
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
-from zonegw.blobs.ledger import Ledger, fates, owners, trash
+from zonegw.blobs.ledger import Ledger, fates, manifests, owners, trash
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
@@ -119,6 +119,12 @@ class Deletions:
         self._garbage.keep(txn, "garbage", key, row["image"])
         self._trash.revoke_removal(txn)
 
+    def keep_manifest(self, txn: Txn, key: str) -> None:
+        """The deleted manifest with this key is a last copy."""
+        manifests.undelete(txn, key)
+        self._trash.revoke_removal(txn)
+        logger.warning("data %s stay: they are a last copy again", key)
+
     def confirm(self, txn: Txn, number: int | None, revocable: str | None = None) -> None:
         """Confirm to the registry that this zone holds no data of a deleted image. Without a number the registry has no
         tombstone yet; when it comes, it leads here again."""
@@ -203,6 +209,14 @@ class Deletions:
             named = {at["key"] for at in image["locations"]}
             if replicas.may_be_last(image, self._zone) and all(at["key"] in named for at in found["locations"]):
                 self._trash.remove(txn, trashed)  # its delete is undone
+
+    async def last_copies(self, images: dict[str, str]) -> set[str] | None:
+        """Of the data of deleted images, given as UUIDs by key, the keys of last copies. None without the registry."""
+        with suppress(RegistryAway, RegistryRefused):
+            if self._registry.up:
+                answers = await self._registry.standings([{"uuid": uuid} for uuid in images.values()])
+                return {key for answer in answers if answer["standing"] == "last" for key in answer["keys"]}
+        return None
 
     async def _confirm_all(self) -> None:
         most = self._limits.deletions_batch_max

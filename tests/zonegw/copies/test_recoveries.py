@@ -17,7 +17,9 @@ from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.test_in_gateways import entry
 from tests.zonegw.test_zones_that_end import retire
 from zonegw.blobs.collector import Collector
+from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.ledger import manifests
 from zonegw.copies import replicator
 from zonegw.servers import backups, plan
 from zonegw.servers.work import Outcome
@@ -459,29 +461,42 @@ async def test_a_sequence_that_has_lost_backups_keeps_them(tmp_path, keep_s, ste
         await Nights(site, keep_s, random.Random(0)).run(steps.split())
 
 
+def rows_in(table):
+    return lambda txn: txn.count(table)
+
+
+def deleted_manifests(txn):
+    return 0 if txn.count("confirmations") else len(list(manifests.DELETED.of(txn, "default")))
+
+
 @pytest.mark.parametrize(
-    ("table", "part", "method"),
-    [("graves", Deletions, "review"), ("garbage", Collector, "_remove"), ("confirmations", Deletions, "_confirm")],
+    ("count", "part", "method"),
+    [
+        (rows_in("graves"), Deletions, "review"),
+        (rows_in("garbage"), Collector, "_remove"),
+        (rows_in("confirmations"), Deletions, "_confirm"),
+        (deleted_manifests, Sweep, "remove_deleted"),
+    ],
 )
 async def test_a_removal_in_an_old_database_spares_a_copy_that_is_the_last_again(
-    tmp_path, monkeypatch, table, part, method
+    tmp_path, monkeypatch, count, part, method
 ):
-    """The snapshot has the first night's copies in `table`, on their way out."""
+    """The snapshot has the first night's copies on their way out, just before `method`."""
     saved, step = asyncio.Event(), getattr(part, method)
 
     async def delayed(*arguments):
         await saved.wait()
-        await step(*arguments)
+        return await step(*arguments)
 
     class Delaying(Nights):
         async def snapshot_during_removal(self):
             await self.good_night()
-            await until(lambda: self.ams.role.store.committed().count(table) == len(SERVERS), "the removal")
+            await until(lambda: count(self.ams.role.store.committed()) == len(SERVERS), "the removal")
             self.save_databases()
             saved.set()
             await self.good_night()
 
     monkeypatch.setattr(part, method, delayed)
-    async with recovery_site(tmp_path) as site:
+    async with recovery_site(tmp_path, deduplicates=part is Sweep) as site:
         steps = ["snapshot_during_removal", "lose_fra", "roll_back_machine", "roll_back_ams"]
         await Delaying(site, 0, random.Random(0)).run(steps)

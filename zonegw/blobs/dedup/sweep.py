@@ -17,6 +17,7 @@ from zonegw.blobs.dedup.kept import KeptStore, Read
 from zonegw.blobs.dedup.layout import Slots
 from zonegw.blobs.dedup.pack_store import in_groups
 from zonegw.blobs.dedup.parents import entries_of, family_of
+from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests, owners, users
 from zonegw.blobs.ledger.manifests import DAMAGED, DEFERRED, DELETED, DUE, UNINDEXED
 from zonegw.database.catalogue import Catalogue
@@ -33,7 +34,7 @@ _FAMILIES_MAX = 16
 class Sweep:
     """For one term of a leader. Its methods raise GatewayError and OSError.
 
-    It `is_waiting` if something is left that only running uploads hold up."""
+    It `is_waiting` if something is left that only running uploads or a partition hold up."""
 
     def __init__(self, store: KeptStore) -> None:
         self._store, self._database, self._name = store, store.database, store.name
@@ -41,6 +42,8 @@ class Sweep:
         # The manifests that can't be read, by key, each with what to do about it.
         self.unreadable: dict[str, str] = {}
         self._no_room: str | None = None
+        # Revocable deletes from before this term, as image UUIDs by key: the database may have been rolled back.
+        self._undecided: dict[str, str] = {}
 
     @property
     def problem(self) -> str | None:
@@ -54,10 +57,27 @@ class Sweep:
             if row is not None and row.store == self._name:
                 if row.is_deleted:
                     await self._store.mark([bytes.fromhex(key)], add=DELETED)
+                if row.is_deleted and row.revocable:
+                    self._undecided[key] = row.revocable
                 if row.size is not None and not row.is_indexed:
                     await self._store.mark([bytes.fromhex(key)], add=UNINDEXED)
 
     # Manifests.
+
+    async def spare_last_copies(self, deletions: Deletions) -> None:
+        """Undelete the manifests that are last copies again. Without the registry, those that may be stay."""
+        while batch := dict(islice(self._undecided.items(), self._database.limits.deletions_batch_max)):
+            if (last := await deletions.last_copies(batch)) is None:
+                return
+            for key in batch:
+                if key in last and (read := await self._store.manifest(key)).description is not None:
+                    with self._database.transaction() as txn:
+                        deletions.keep_manifest(txn, key)
+                    self.record(read)
+                del self._undecided[key]
+
+    def _pinned(self) -> set[str]:
+        return manifests.pinned(self._database.read()) | self._undecided.keys()
 
     async def remove_deleted(self) -> bool:
         """Mark the packs in which chunks may die as due, and remove some manifests. Returns whether more may wait."""
@@ -66,7 +86,7 @@ class Sweep:
             async for key in keys:
                 if (row := manifests.get(self._database.read(), key)) is None or not row.is_deleted:
                     await self._store.mark([bytes.fromhex(key)], remove=DELETED)
-                elif key in pinned or key in (pinned := manifests.pinned(self._database.read())):
+                elif key in pinned or key in (pinned := self._pinned()):
                     self.is_waiting = True
                 else:
                     await self._remove(await self._store.manifest(key))
@@ -78,7 +98,7 @@ class Sweep:
         """With the other deleted ones of its family."""
         store, database = self._store, self._database
         family = "" if first.description is None else family_of(first.description)
-        members, pinned = manifests.members(database.read(), family), manifests.pinned(database.read())
+        members, pinned = manifests.members(database.read(), family), self._pinned()
         gone = {key for key, row in members.items() if row.is_deleted and key not in pinned} | {first.key}
         freed, kept, unread = dict(first.used), dict[bytes, Slots](), set() if first.description else {first.key}
         async for read in store.manifests(sorted(members.keys() - {first.key})):

@@ -15,6 +15,7 @@ from zonegw.blobs.dedup.parents import index_build, is_unsampled_build
 from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.steps import IsAccounted, NoteSuspects
 from zonegw.blobs.dedup.sweep import Sweep
+from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.remote.journal import KEEP_S
 from zonegw.blobs.steps import Ask
@@ -44,10 +45,16 @@ class Upkeep:
     """`has_rivals()`: whether the zone has gateways with another database, whose uploads are unknown here."""
 
     def __init__(
-        self, db: Database, own: OwnStores, findings: Findings, ask: Ask, has_rivals: Callable[[], bool]
+        self,
+        db: Database,
+        own: OwnStores,
+        findings: Findings,
+        ask: Ask,
+        has_rivals: Callable[[], bool],
+        deletions: Deletions,
     ) -> None:
         self._db, self._database, self._own, self._findings = db, db.store, own, findings
-        self._ask, self._has_rivals = ask, has_rivals
+        self._ask, self._has_rivals, self._deletions = ask, has_rivals, deletions
         self._problems: dict[str, str | None] = {}
         # By store, its `chores` when the last complete sweep began.
         self._done: dict[str, int] = {}
@@ -149,7 +156,7 @@ class Upkeep:
 
     async def _sweep(self, store: KeptStore, repair: Repair) -> None:
         sweeper, backoff, name = (
-            _Sweeper(self._db, store, repair, self._own),
+            _Sweeper(self._db, store, repair, self._own, self._deletions),
             Backoff(_RETRY_S, _RETRY_MAX_S),
             store.name,
         )
@@ -201,7 +208,8 @@ class Upkeep:
 class _Sweeper:
     """Decides between sweeps and full passes, for one term of a leader."""
 
-    def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores) -> None:
+    def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores, deletions: Deletions) -> None:
+        self._deletions = deletions
         self._db, self._store, self._repair, self.sweep = db, store, repair, Sweep(store)
         lags = own.get(store.name).kind == "swift"
         self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
@@ -217,6 +225,7 @@ class _Sweeper:
         store, sweep = self._store, self.sweep
         if self._is_first:
             await sweep.catch_up()
+        await sweep.spare_last_copies(self._deletions)
         self._end_checkpoints()
         has_more, began = await sweep.remove_deleted(), time.monotonic()
         await sweep.look_again()

@@ -2,8 +2,9 @@
 
     writing ─► written ─► deleted ─► no row
 
-While data are being written, their parents' manifests stay. `deleted` is final: nothing builds on such a manifest, and
-the next sweep removes it. Full passes restore the rows that a lost or older database lacks.
+While data are being written, their parents' manifests stay. Nothing builds on a `deleted` manifest, and the next
+sweep removes it, unless a rollback has made it a last copy again.
+Full passes restore the rows that a lost or older database lacks.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +25,7 @@ class Row(msgspec.Struct):
     `added_bytes` is what the write has added to the store, if that is known. All its packs were verified at
     `verified_us` or later. With `is_indexed`, `users` has it in its `family`. `is_listed`: it was copied by its lists
     of chunks, and this zone has not computed its sha512. A leader of release 0.2.0 drops these four from a row that it
-    changes.
+    changes. `revocable` is the UUID of an image whose copy was deleted only because it was no last copy.
     """
 
     store: str
@@ -38,6 +39,7 @@ class Row(msgspec.Struct):
     family: str = ""
     is_indexed: bool = False
     is_listed: bool = False
+    revocable: str = ""
 
 
 class Usage(msgspec.Struct):
@@ -162,14 +164,23 @@ def members(txn: Txn, family: str) -> dict[str, Row]:
     return {key: row for key in users.members(txn, family) if (row := get(txn, key)) is not None}
 
 
-def delete(txn: Txn, store: str, key: str) -> None:
+def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
     """The data are garbage, or are stored whole now."""
     row = get(txn, key) or Row(store)
     if not row.is_deleted:
-        _put(txn, key, msgspec.structs.replace(row, is_deleted=True))
+        _put(txn, key, msgspec.structs.replace(row, is_deleted=True, revocable=revocable))
         series.remove(txn, row.entries)
         DELETED.add(txn, row.store, bytes.fromhex(key))
         count(txn, row.store, images=-(row.size is not None), uploaded_bytes=-(row.size or 0), chores=1)
+
+
+def undelete(txn: Txn, key: str) -> None:
+    """Only for a manifest that is still in the store: its chunks have stayed with it."""
+    if (row := get(txn, key)) is not None and row.is_deleted:
+        _put(txn, key, msgspec.structs.replace(row, is_deleted=False, revocable="", verified_us=0))
+        series.add(txn, row.entries)
+        DELETED.remove(txn, row.store, bytes.fromhex(key))
+        count(txn, row.store, images=row.size is not None, uploaded_bytes=row.size or 0)
 
 
 def removed(txn: Txn, store: str, key: str) -> None:

@@ -53,7 +53,7 @@ operations, resolved, parameters, check = OPENAPI.operations, OPENAPI.resolved, 
 SOURCES = Path(app.__file__).parents[1]
 NEVER_SENT = {
     # General classes of the tree, what clients say themselves, and what the API never asks for.
-    "error", "gone", "indefinite", "not_found", "unreachable", "epoch_passed", "level_skipped",
+    "error", "gone", "indefinite", "not_found", "unreachable", "ids_went_back", "epoch_passed", "level_skipped",
 }  # fmt: skip
 
 

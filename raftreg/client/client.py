@@ -44,7 +44,7 @@ __all__ += [
 
 def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls.SSLContext:
     """Return the TLS context for `Client` from PEM files. It accepts any peer of the cluster, at any address."""
-    return certificates.api_client_context(TlsFiles(Path(ca), Path(cert), Path(key)))
+    return certificates.api_client_context(TlsFiles(*(Path(file).expanduser() for file in (ca, cert, key))))
 
 
 class Client(

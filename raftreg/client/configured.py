@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from raftreg import config, stored_peer
+from raftreg.client.endpoints import full_urls
 from raftreg.config import ConfigError, TlsFiles
 from raftreg.credentials.certificates import PemFiles, api_client_context
 from raftreg.credentials.renewed import WithRenewal
@@ -16,17 +17,18 @@ CONFIG_VARIABLE = "RAFTREG_CONFIG"
 CLIENTS, OPERATOR = "clients", "operator"
 LEARNT = "registry-endpoints.json"
 """The file beside a configuration that keeps what the registry has reported of its voters."""
+_WITHOUT_CONFIG = "give both a peer's URL and a certificate directory (--endpoint, --tls; in Python endpoints=, tls=)"
 
 Urls = Sequence[str] | Mapping[str, str]
 
 
 def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | None) -> dict[str, Any]:
     """Return the arguments of `Client` for those of `Client.from_config`. Raises ConfigError."""
-    endpoints = [endpoints] if isinstance(endpoints, str) else endpoints
-    files: PemFiles | None = None if tls is None else tls_directory(Path(tls))
+    endpoints = full_urls(endpoints)
+    files: PemFiles | None = None if tls is None else tls_directory(_certificates_in(Path(tls).expanduser()))
     learnt, also = None, []
     if not endpoints or (_needs_tls(endpoints) and files is None):
-        path = Path(path) if path else _default_path()
+        path = (Path(path) if path else _default_path()).expanduser()
         settings = config.load(_any_peer(path))
         if not endpoints:
             endpoints, also = settings.api_peers, list(stored_peer.learnt_urls(settings).values())
@@ -47,11 +49,14 @@ def operator_files(directory: Path) -> TlsFiles | None:
     return files if files.key.is_file() else None
 
 
+def _certificates_in(directory: Path) -> Path:
+    """A client's directory is accepted in place of the `tls` in it."""
+    return directory / "tls" if not (directory / "cert.pem").exists() and (directory / "tls").is_dir() else directory
+
+
 def _default_path() -> Path:
     if CONFIG_VARIABLE not in os.environ:
-        raise ConfigError(
-            f"there is no configuration: set --config or ${CONFIG_VARIABLE}, or give endpoints and a TLS directory"
-        )
+        raise ConfigError(f"there is no configuration: set --config or ${CONFIG_VARIABLE}, or {_WITHOUT_CONFIG}")
     return Path(os.environ[CONFIG_VARIABLE])
 
 
@@ -62,5 +67,10 @@ def _needs_tls(endpoints: Urls) -> bool:
 
 def _any_peer(path: Path) -> Path:
     """Return a peer's configuration: in a cluster's directory the first one, since all list the same peers."""
-    below = config.files_below(path)
-    return below[0] if below and not (path / config.FILE_NAME).is_file() else path
+    if path.is_file() or (path / config.FILE_NAME).is_file():
+        return path
+    if below := config.files_below(path):
+        return below[0]
+    raise ConfigError(
+        f"there is no {config.FILE_NAME} in {path}: name the directory that `raftreg init` made, or {_WITHOUT_CONFIG}"
+    )

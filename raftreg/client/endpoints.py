@@ -36,6 +36,14 @@ NEARER_S, NEARER_SHARE = 0.005, 0.8
 """The client changes to another endpoint only if its round-trip time is shorter by this much, and by this factor."""
 
 
+def full_urls(endpoints: Sequence[str] | Mapping[str, str]) -> Sequence[str] | Mapping[str, str]:
+    """Return the endpoints as URLs: HOST:PORT means HTTPS, and a single string is one endpoint."""
+    if isinstance(endpoints, Mapping):
+        return dict(zip(endpoints, full_urls(list(endpoints.values())), strict=True))
+    urls = [endpoints] if isinstance(endpoints, str) else endpoints
+    return [url if "://" in url else f"https://{url}" for url in urls]
+
+
 @dataclass(slots=True, eq=False)
 class Endpoint:
     """A URL and its state. `name` is the peer's name; `answers` is the result of the last measurement or request;

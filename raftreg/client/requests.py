@@ -26,7 +26,7 @@ from urllib.parse import quote
 import aiohttp
 
 from raftreg import errors
-from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints
+from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints, full_urls
 from raftreg.client.heartbeat_socket import HeartbeatSocket
 from raftreg.client.known_cluster import KnownCluster
 from raftreg.client.known_endpoints import KnownEndpoints
@@ -120,6 +120,7 @@ class Requests:
         any_cluster: bool = False,
     ) -> None:
         self.cluster, self._any_cluster = KnownCluster(cluster_id), any_cluster
+        endpoints = full_urls(endpoints)
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
         # A request for the leader got no answer, and none has succeeded since.
         self.misses_voters = False

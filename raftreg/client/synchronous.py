@@ -50,7 +50,7 @@ class _Worker:
             return await function()
 
         if os.getpid() != self._pid:
-            raise RuntimeError("this iterator belongs to the parent process: call its method again after fork")
+            raise RuntimeError("this client or iterator belongs to the parent process: create a new one after fork")
         if threading.current_thread() is self._thread:
             raise RuntimeError("a callback can't use the client that calls it: use a second client")
         with self._lock:

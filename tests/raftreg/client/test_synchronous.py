@@ -11,7 +11,8 @@ from itertools import chain, islice
 import pytest
 
 from raftreg import errors
-from raftreg.client import SyncClient
+from raftreg.client import Client, SyncClient, client_ssl_context
+from raftreg.config import ConfigError, load
 from tests.harness.gateway import until
 from tests.raftreg.client.test_client import server
 
@@ -43,6 +44,29 @@ async def test_threads_get_unique_increasing_ids(blocking, reserve):
     found = await asyncio.to_thread(work)
     assert sorted(chain(*found)) == list(range(1, 121))
     assert all(ids == sorted(ids) for ids in found)
+
+
+async def test_paths_and_endpoints_may_be_abbreviated(cluster, monkeypatch):
+    monkeypatch.setenv("HOME", str(cluster.directory))
+    monkeypatch.setenv("RAFTREG_CONFIG", "~")
+    address, tls = load(cluster.directory / "a").api_listen, "~/clients/operator/tls"
+    clients = (
+        Client.from_config(),
+        Client.from_config("~", endpoints=[address]),
+        Client.from_config(endpoints={"a": address}, tls=tls),
+        Client.from_config(endpoints=address, tls="~/clients/operator"),
+        Client(address, ssl=client_ssl_context(f"{tls}/ca.pem", f"{tls}/cert.pem", f"{tls}/key.pem")),
+    )
+    for expected, client in enumerate(clients, 1):
+        async with client:
+            assert await client.allocate_ids() == (expected, expected)
+
+
+def test_without_a_configuration_the_error_names_the_arguments(tmp_path, monkeypatch):
+    monkeypatch.delenv("RAFTREG_CONFIG", raising=False)
+    for options in ({"config": tmp_path}, {"config": tmp_path / "missing"}, {"tls": tmp_path}, {"endpoints": "a:1"}):
+        with pytest.raises(ConfigError, match="endpoints=, tls="):
+            SyncClient.from_config(**options)
 
 
 async def test_methods_iterators_and_errors_are_those_of_the_asyncio_client(blocking):

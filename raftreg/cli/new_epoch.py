@@ -31,7 +31,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--epoch",
         type=int,
         metavar="N",
-        help="the new epoch, if the cluster had later epochs than these peers have run in",
+        help="the new epoch: the cluster's highest epoch plus 2. Needed after an earlier restore or recovery, unless "
+        "these directories have run since and still have their file last-epoch",
     )
     parser.add_argument("--yes", action="store_true", help="accept the losses without a question")
     parser.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
@@ -58,8 +59,8 @@ def announce(
     recovery.begin_epoch_entry(epoch, arguments.id_floor, now_us())  # refuses bad values before the question
     _announce_ids(epoch, next_id, arguments.id_floor)
     print(
-        f"  the new epoch is {epoch}; if the cluster ever had that epoch or a later one, use a higher one with "
-        "--epoch: otherwise IDs may go back, and gateways of that epoch can't connect"
+        f"  the new epoch is {epoch}. If an earlier restore or recovery began epoch {epoch} or higher, add --epoch "
+        "with that epoch plus 2: otherwise its gateways can't connect, and IDs may go back"
     )
     if epoch <= noted:
         print_warnings([f"epoch {noted} has run here already, so IDs may go back: leave out --epoch {epoch}"])
@@ -75,7 +76,8 @@ def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
     if next_id < 2**31 <= start + EPOCH_IDS_SKIPPED:  # uncertain log entries skip as many again
         print(
             f"  they {'leave' if start >= 2**31 else 'may leave'} the 32-bit range for good. If clients need that "
-            "range (Images API v1), use --id-floor N, with N just above all IDs that were ever issued"
+            "range (Images API v1), repeat this command before you start a peer, with --id-floor N just above all IDs "
+            "that were ever issued"
         )
     if id_floor is not None and id_floor < lowest:
         reason = f"the next ID was {next_id}, and a lost ID block may have taken {EPOCH_IDS_SKIPPED} from there"
@@ -120,6 +122,7 @@ def finish(
         print(f"  start it with: raftreg serve {first.file.parent}")
         print("  add voters with: raftreg peer add")
     print("  never start a voter of the old epoch again: it can't join, but would still answer clients")
+    print(f"  write this down: a later restore in new directories needs --epoch {identity.epoch + recovery.EPOCH_STEP}")
 
 
 def _grow(

@@ -14,7 +14,7 @@ from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
 from raftreg.offline import init, recovery
 from raftreg.offline.init import InitError
-from raftreg.storage.identity import Identity
+from raftreg.storage.identity import Identity, store_path
 from raftreg.stored_peer import Configured
 
 _DESCRIPTION = """\
@@ -103,7 +103,7 @@ def _first(
         if one.has_store:
             raise InitError(
                 f"{one.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
-                "store away"
+                f"store away: only {store_path(one.settings.data_dir)}, since the restore reads the files beside it"
             )
     label, rows, lacking = verified(file)
     if not arguments.offline:

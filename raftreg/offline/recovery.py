@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+from cryptography import x509
 
 from raftreg import stored_peer
 from raftreg.archive.directory import Directory
@@ -52,14 +53,23 @@ LOST_REVOCATIONS = (
 )
 _COMMIT_ROWS = 50_000  # rows between two commits, which bounds the memory for changed pages
 _HOUR_US = 3600 * 1_000_000
-_AGE_MAX_H = 100 * 365 * 24  # a greater age of a backup means that a clock is wrong
+_AGE_MAX_H = 100 * 365 * 24  # a greater age of a cluster means that a clock is wrong
+
+
+def cluster_age_us(settings: PeerConfig, now_us: int) -> int:
+    """The age of the cluster's authority: every machine has its date, whichever backup is restored. 0 if unreadable."""
+    try:
+        authority = x509.load_pem_x509_certificate(settings.tls.ca.read_bytes())
+    except (OSError, ValueError):
+        return 0
+    return now_us - int(authority.not_valid_before_utc.timestamp()) * 1_000_000
 
 
 def id_offset(age_us: int) -> int:
-    """Where an epoch begins in its range of IDs, by the age of the state from which it begins.
+    """Where an epoch begins in its range of IDs, by the age of the cluster.
 
-    This orders two restores of a backup that choose the same epoch. The offset grows by 1.6 * 10^11 / (age + 1 h): by
-    1.7 million a second for a backup of yesterday. If the clock is evidently wrong, it is random.
+    This orders two restores or recoveries that choose the same epoch. The offset grows by 1.6 * 10^11 / (age + 1 h): by
+    5,000 a second after a year. If the clock is evidently wrong, it is random.
     """
     if not 0 < age_us < _AGE_MAX_H * _HOUR_US:
         return secrets.randbelow(EPOCH_IDS // 2)
@@ -219,7 +229,7 @@ def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, 
     with stored_peer.writable(configured.settings) as owner:
         head = tables.read_head(owner.view())
         begun = new_epoch(owner.identity.epoch, head.next_id, epoch)
-        begin_epoch(owner, begun, id_floor=id_floor, now_us=now_us, age_us=now_us - head.time_us)
+        begin_epoch(owner, begun, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(configured.settings, now_us))
         identity = owner.identity
         owner.commit()
     return identity
@@ -323,7 +333,7 @@ def _restored(
     with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as owner:
         _install(owner, backup)
         begin_epoch(
-            owner, epoch, id_floor=id_floor, now_us=now_us, age_us=now_us - label.created_us, others=label.voters
+            owner, epoch, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(settings, now_us), others=label.voters
         )
         owner.commit()
         return owner.identity

@@ -53,13 +53,12 @@ async def test_ids_increase_with_any_backup_though_the_clock_goes_back(cluster, 
 
 
 @pytest.mark.slow
-async def test_on_new_machines_the_clock_orders_restores_of_one_backup(cluster, client, monkeypatch):
-    highest, file = (await client.allocate_ids())[1], await saved(cluster)
-    with Backup(file) as opened:
-        now_us = opened.label.created_us
+async def test_on_new_machines_the_clock_orders_restores_of_any_backups(cluster, client, monkeypatch):
+    highest, older, newer = (await client.allocate_ids())[1], await saved(cluster), await saved(cluster, "newer")
+    now_us = new_epoch.now_us()
     monkeypatch.setattr(new_epoch, "now_us", lambda: now_us)
-    for _ in range(4):
-        now_us += 10_000
+    for file in (older, older, newer, older):
+        now_us += 50_000  # enough for 88,000 IDs: a new authority is dated a day back
         await begin_epoch(cluster, file, new_machine=True)
         first, last = await client.allocate_ids(IDS_PER_COMMAND_MAX)
         assert highest < first < 3 * EPOCH_IDS
@@ -83,7 +82,9 @@ async def test_a_restore_warns_of_options_that_break_the_order_and_the_client_re
     with Backup(file) as opened:
         next_id = opened.label.next_id
     await begin_epoch(cluster, file)
-    assert "they leave the 32-bit range" in capsys.readouterr().out
+    printed = capsys.readouterr()
+    assert "they leave the 32-bit range" in printed.out
+    assert "a later restore in new directories needs --epoch 5" in printed.out
     before = await client.allocate_ids()
 
     await begin_epoch(cluster, file, "--id-floor", 1000)

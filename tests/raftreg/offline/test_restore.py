@@ -159,6 +159,23 @@ def test_a_repeated_restore_does_what_it_says(directory: Path, file: Path, resto
     assert "move the store away" in restore(file, directory / "a", "--yes", "--epoch", 9, status=1)
 
 
+def test_a_repeated_epoch_starts_higher_whichever_state_it_begins_from(
+    directory: Path, restore: Restore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peer, now_us, offsets = directory / "a", new_epoch.now_us(), []
+    older, newer = directory.parent / "older", directory.parent / "newer"
+    for file in (older, newer):
+        backup.create(config.load(peer), file)
+    monkeypatch.setattr(new_epoch, "now_us", lambda: now_us + 60_000_000 + len(offsets) * 10)
+    for verb in [("recover", "--from-survivor"), *(("restore", file) for file in (older, newer, older, newer))]:
+        assert "a begins epoch 3" in restore(peer, "--yes", verb=verb)
+        with stored_peer.opened(config.load(peer)) as store:
+            *_, last = store.log_after(machine.applied_index(store.view()))
+        offsets.append(msgpack.unpackb(last.command[1:])[2][0]["id_offset"])
+        shutil.rmtree(peer / "store")
+    assert offsets == sorted(set(offsets))
+
+
 def test_two_restores_of_one_backup_make_registries_that_do_not_mix(
     directory: Path, file: Path, restore: Restore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

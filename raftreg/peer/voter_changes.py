@@ -13,6 +13,7 @@ from raftreg.config import split_address
 from raftreg.credentials import certificates
 from raftreg.links.voters import PeerLinks
 from raftreg.peer.host import Host
+from raftreg.raft.clock import now
 from raftreg.raft.membership import Member, Membership
 
 CAUGHT_UP_ENTRIES = 64
@@ -142,7 +143,7 @@ class VoterChanges:
             behind = self._behind(name) or 0
             raise errors.Unavailable(f"{name} still lacks {behind} log entries", behind=behind)
         wanted = members.with_member(name, member._replace(votes=True))
-        self._check_quorum(wanted, name)
+        await self._confirm_quorum(wanted, name)
         await self._change(wanted)
 
     async def remove(self, name: str) -> None:
@@ -158,7 +159,7 @@ class VoterChanges:
             raise errors.Conflict(f"{name} is the only voter; add another one first")
         wanted = members.without(name, self._raft.journal.last_index)
         if member.votes:
-            self._check_quorum(wanted)
+            await self._confirm_quorum(wanted)
         if name == self._raft.name:
             await self._peer.leadership.transfer()
             raise errors.NotLeader(self._raft.leader)
@@ -172,7 +173,7 @@ class VoterChanges:
         self._check_free(name, raft, api)
         if (member.raft, member.api) != (raft, api):
             if member.votes and (self._raft.others or not self._is_group):
-                self._check_quorum(members, away=name)  # until it listens there
+                await self._confirm_quorum(members, away=name)  # until it listens there
             await self._change(members.with_member(name, member._replace(raft=raft, api=api)))
 
     def _next_index(self, members: Membership, name: str) -> int:
@@ -191,9 +192,26 @@ class VoterChanges:
             if other != name and _listeners(raft, api) & _listeners(status["raft"], status["api"]):
                 raise errors.Conflict(f"{other} has that address already; give {name} addresses of its own")
 
-    def _check_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
-        """Raise Conflict if the new set could commit nothing with the voters that are connected now, without `away`;
-        NoQuorum if this is not known yet."""
+    async def _confirm_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
+        """Wait until a quorum of the new set has responded to a new heartbeat: the link to a voter that has just been
+        lost still looks open. Raises as `_able`."""
+        reads, name = self._raft.reads, self._raft.name
+        next_round, deadline = reads.round + 1, now() + self._peer.limits.propose_deadline_s
+        while True:
+            able = self._able(wanted, promoted, away)
+            silent = sorted(
+                voter for voter in able if voter not in (name, promoted) and reads.echoed(voter) < next_round
+            )
+            if 2 * (len(able) - len(silent)) > len(wanted.voters):
+                return
+            if now() >= deadline:
+                raise errors.NoQuorum(f"{name} leads, and gets no response from {', '.join(silent)}")
+            await asyncio.sleep(self._peer.timing.tick_s)
+            self._of_leader()
+
+    def _able(self, wanted: Membership, promoted: str | None, away: str | None) -> set[str]:
+        """The voters of the new set that are connected and up to date, without `away`. Raises Conflict if they could
+        commit nothing; NoQuorum if this is not known yet."""
         able = {
             voter
             for voter in wanted.voters - {away}
@@ -214,6 +232,7 @@ class VoterChanges:
                 f"connected and up to date then. {remedy}",
                 code="quorum_needed",
             )
+        return able
 
     async def _change(self, wanted: Membership) -> None:
         """Append the set and wait until it is committed.

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from raftreg.config import Limits, Timing
 from raftreg.errors import Conflict, NoQuorum, Unavailable
 from raftreg.links.addresses import Addresses
 from raftreg.peer.voter_changes import VoterChanges
@@ -26,7 +28,12 @@ from tests.raftreg.raft.test_voter_changes import (
 def changes_of(cluster: GrowingCluster, name: str) -> VoterChanges:
     raft = cluster.nodes[name]
     peer = SimpleNamespace(
-        raft=raft, addresses=Addresses(name, raft.members, {}, {}), links=None, store=SimpleNamespace(program=REGISTRY)
+        raft=raft,
+        addresses=Addresses(name, raft.members, {}, {}),
+        links=None,
+        store=SimpleNamespace(program=REGISTRY),
+        limits=Limits(),
+        timing=Timing(),
     )
     return VoterChanges(cast("Any", peer))
 
@@ -62,3 +69,14 @@ async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_
     assert cluster.nodes["A"].match_index("C") == cluster.nodes["A"].journal.last_index
     with pytest.raises(Unavailable, match="C is not connected yet"):
         await changes_of(cluster, "A").promote("C")
+
+
+async def test_a_voter_whose_link_only_looks_open_is_no_part_of_the_new_quorum(make_growing):  # noqa: F811
+    cluster = make_growing("ABC")
+    removal = asyncio.create_task(changes_of(cluster, "A").remove("C"))
+    await asyncio.sleep(0)
+    cluster.settle("AC")
+    assert cluster.voters("A") == "ABC"
+    cluster.isolate("B")
+    with pytest.raises(Conflict, match="Start B"):
+        await removal

@@ -24,6 +24,8 @@ from zonegw.database.quarantine import skipped
 from zonegw.errors import (
     BadRequest,
     Conflict,
+    Degraded,
+    NotFound,
     StorageFull,
     Unavailable,
 )
@@ -91,7 +93,15 @@ class Imports:
         """Acknowledge an import, which then runs in the background; `within_write`: as part of a write at the leader.
         Raises Glance's errors, and DataUnavailable if none of the stores can be reached now."""
         step = StartImport(str(uuid4()), self._ingest.transfers.name, request, uuid.lower(), wanted)
-        await (self._start(step) if within_write else self._ingest.ask(step))
+        try:
+            await (self._start(step) if within_write else self._ingest.ask(step))
+        except (NotFound, Degraded) as error:
+            if not self._is_for_clones(wanted):
+                raise
+            # After a 409, Nova downloads the image. Any other refusal fails the build.
+            self._images.show(request.who, uuid)
+            why = error.message if isinstance(error, Degraded) else "it is deleted, and only retained"
+            raise Conflict(f"the image can be downloaded, but not copied: {why}") from None
 
     async def _start(self, step: StartImport) -> None:
         request, uuid, wanted = step.request, step.uuid, step.wanted

@@ -3,8 +3,9 @@
 import msgspec
 import pytest
 
+from raftreg.service.settings import to_toml
 from tests.harness.gateway import until
-from tests.zonegw.copies.test_last_copies import WEEK_S, site  # noqa: F401
+from tests.zonegw.copies.test_last_copies import DEDUPLICATED, WEEK_S, site  # noqa: F401
 from tests.zonegw.copies.test_replication import BACKUPS, disk
 from zonegw.blobs.ledger import owners, trash
 from zonegw.data import backups
@@ -57,6 +58,30 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
         owners.note_checked(txn, copy["key"], "", is_damaged=True)
     await gateway.store.durable()
     assert (await listed(site.ams, "fra"))[0].copies == []
+
+
+@pytest.mark.needs("ceph")
+async def test_nova_on_ceph_is_told_to_download_a_backup_that_cannot_be_copied(site, ceph):  # noqa: F811
+    """Nova downloads an image after a 409 for its copy, and fails the build after any other refusal."""
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
+    stores = f"{DEDUPLICATED}default = true\n[[stores]]\n{to_toml(ceph.store(pool=ceph.new_pool()))}"
+    await site.restart("ams", more=stores)
+    monday = await site.rotate(0)
+    await site.server("safe")
+    tuesday = await site.rotate(1)
+    await until(lambda: site.trashed() == {monday["id"]: False}, "the retention of the first backup")
+
+    async def copy(image, user="alice"):
+        request = {"method": {"name": "copy-image"}, "stores": ["ams.ceph"]}
+        return await site.ams.status("POST", f"{image['self']}/import", json=request, user=user)
+
+    assert await copy(monday) == 404
+    assert await site.ams.status("POST", f"/zonegw/v1/backups/{monday['id']}/lend", user="root") == 204
+    assert (await copy(monday), await copy(monday, "bob")) == (409, 404)
+    await site.links["ams"].disable()
+    await site.stop("ams")
+    await site.start("ams")
+    assert (await copy(tuesday), await site.ams.data(tuesday)) == (409, disk(1))
 
 
 async def test_a_policy_that_lets_everybody_operate_lets_nobody_lend_the_backup_of_another(site):  # noqa: F811

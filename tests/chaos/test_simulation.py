@@ -93,7 +93,7 @@ def test_a_run_that_is_stopped_says_what_it_did_until_then(
     assert "PASS" not in output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_seed_gives_the_same_events_again(tmp_path: Path) -> None:
     """Also in another process and together with other seeds."""
     alone = simulate(tmp_path, "--seeds", 1, "--base", 51, "--peers", 5, "--observers", 1, "--trace")

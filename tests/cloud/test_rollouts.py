@@ -193,6 +193,7 @@ def site(tmp_path_factory):
         yield site
 
 
+@pytest.mark.release
 def test_the_zones_of_make_run_and_make_cloud_have_the_settings_of_init(site):
     written = tomllib.loads((site.cluster.base / EDGE / "zonegw.toml").read_text())["images"]
     del written["listen"], written["trusted_proxies"]

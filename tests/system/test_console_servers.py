@@ -96,6 +96,7 @@ async def cloud(tmp_path: Path, open_page: Open) -> AsyncIterator[Cloud]:
         yield made
 
 
+@pytest.mark.release
 async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_overdue(cloud: Cloud) -> None:
     await back_up(cloud.client, "db-1", "ams", "fra", age_h=26)
     await cloud.says("good", "All 2 servers are safe")

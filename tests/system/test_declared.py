@@ -224,6 +224,7 @@ def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_surv
     assert (site.cluster_of(*PEERS), site.images()) == (cluster, 1)
 
 
+@pytest.mark.release
 def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(site):
     site.declare("x", ())
     site.start(*PEERS, "x")
@@ -281,6 +282,7 @@ def test_with_bootstrap_off_empty_members_need_a_permit_that_counts_once(site):
     assert site.cluster_of(*PEERS) == cluster
 
 
+@pytest.mark.release
 def test_a_single_gateway_keeps_its_images_when_others_are_declared_beside_it(site):
     site.declare("z", ())
     site.start(*PEERS, "z")

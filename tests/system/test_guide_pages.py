@@ -171,6 +171,7 @@ def set_keys_of_groups(guide: Guide, machine: str) -> None:
 
 
 @pytest.mark.needs("haproxy", "openssl")
+@pytest.mark.release
 def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, zones=("ams",))

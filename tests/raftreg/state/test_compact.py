@@ -190,7 +190,7 @@ def test_a_damaged_plain_index_is_found_and_does_not_change_the_steps_of_the_mig
         assert (queries.level(view), life.digest()) == (4, sound.digest())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_backup_takes_at_most_the_bytes_that_capacity_is_planned_with():
     """At the benchmark's size. With a third of it, one unrelated row moves page splits, and the result by 7 %."""
     assert live_image.measure().image_bytes <= live_image.TARGET_BYTES

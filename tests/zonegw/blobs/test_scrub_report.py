@@ -92,6 +92,7 @@ async def test_the_report_has_the_beginning_of_the_pass_until_the_zones_database
 
 @pytest.mark.needs("weed")
 @pytest.mark.parametrize("deduplicate", [False, True])
+@pytest.mark.release
 async def test_a_bucket_that_is_skipped_or_refuses_a_part_of_a_pass_is_not_verified(
     tmp_path, client, fra, ams_with, in_s3, s3, monkeypatch, deduplicate
 ):

@@ -63,6 +63,7 @@ def replace(**attributes):
 
 
 @pytest.mark.parametrize("name", ["{system} (2026010{number})", "build {number}"])
+@pytest.mark.release
 async def test_each_of_five_base_images_sends_and_stores_what_changed(zone_of, name):
     async with zone_of("fra", DEDUP + TRASH) as fra, zone_of("ams", DEDUP + TRASH) as ams:
 

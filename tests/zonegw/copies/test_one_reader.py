@@ -288,6 +288,7 @@ async def test_a_download_does_not_need_the_store_of_its_own_zone(cloud_with, mo
 
 
 @pytest.mark.parametrize("loses", ["store", "store and database"])
+@pytest.mark.release
 async def test_a_zone_gets_seven_like_backups_back_for_little_more_than_they_take(tmp_path, cluster, fra, loses):
     async with running(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUP) as ams:
         await ams.drained()

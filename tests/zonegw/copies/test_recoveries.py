@@ -428,7 +428,7 @@ def draw(dice):
 
 def seeded(seed):
     marks = [pytest.mark.needs("weed")] * (seed % 4 >= 2) + [pytest.mark.exhaustive] * (seed >= SEED + 4)
-    return pytest.param(seed, marks=marks)
+    return pytest.param(seed, marks=marks + [pytest.mark.release] * (seed != SEED))
 
 
 @pytest.mark.parametrize("seed", [*map(seeded, range(SEED, SEED + 50))])
@@ -456,6 +456,7 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
         (0, "good_night lose_fra roll_back_machine"),
     ],
 )
+@pytest.mark.release
 async def test_a_sequence_that_has_lost_backups_keeps_them(tmp_path, keep_s, steps):
     async with recovery_site(tmp_path) as site:
         await Nights(site, keep_s, random.Random(0)).run(steps.split())

@@ -32,7 +32,7 @@ async def swap(edge, old):
     return new
 
 
-@pytest.mark.parametrize("zone", ZONES)
+@pytest.mark.parametrize("zone", [pytest.param(zone, marks=[pytest.mark.release] * (zone != "new")) for zone in ZONES])
 async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone, monkeypatch):
     draw = random.Random(f"{SEED} {zone}")
     async with edge_site(tmp_path, **ZONES[zone]) as edge:

@@ -210,6 +210,7 @@ async def test_a_store_that_hangs_is_unreadable_and_the_registry_is_told_again_a
 
 
 @pytest.mark.parametrize("deduplicate", [False, True])
+@pytest.mark.release
 async def test_a_disk_that_is_mounted_again_has_its_copies_and_a_new_one_gets_them(
     tmp_path, client, fra, ams_with, deduplicate
 ):

@@ -115,7 +115,7 @@ async def test_retained_data_count(tmp_path, cluster):
     await check(tmp_path, "", REFUSED)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_next_file_is_checked_beside_a_running_group(tmp_path):
     async with group(tmp_path, more=entry()) as three:
         image = await three["a"].create_active(b"data")

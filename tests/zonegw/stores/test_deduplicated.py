@@ -36,6 +36,7 @@ async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(
         assert not any(map(is_container, await server.names(container)))
 
 
+@pytest.mark.release
 async def test_a_late_partial_repair_does_not_replace_the_complete_one(service, tmp_path, cluster):
     (kind, server), container = service, f"images-{mint_key()}"
     await server.ask("PUT", container)

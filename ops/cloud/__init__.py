@@ -1,4 +1,4 @@
-"""`make cloud`: two zones on this machine, each with Keystone, Placement, Nova, libvirt and qemu.
+"""`make cloud`: two zones on this machine, each with Keystone, Placement, Nova, Neutron, Cinder, libvirt and qemu.
 
 __main__   the command: checks the machine, plays the story, or leaves the cloud to the user
 prompt     the commands of a user who tries the cloud
@@ -8,6 +8,7 @@ opening    starts a cloud, with a flavor, an image and a replication rule
 cloud      has all parts; cuts, heals and burns zones
 identity   the Keystones, their users and catalogues
 nova       Placement and Nova of one zone; `serve` runs them in the environment of OpenStack
+services   Neutron and Cinder of one zone
 libvirt, mariadb, guest, machine      what Nova needs
-neutron, cinder, stand_in, drivers    what stands in for networks and volumes
+drivers, unwired, stand_in            what differs from a real cloud
 """

@@ -30,7 +30,7 @@ ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="make cloud ARGS=",
-        description="Starts two zones with Keystone, Placement, Nova, libvirt and qemu. A server is backed up through "
+        description="Starts two zones with Keystone, Nova, Neutron, Cinder and qemu. A server is backed up through "
         "outages, its zone burns, and its guest runs in the other zone with its data.",
     )
     made.add_argument("--stay", action="store_true", help="after the first backup, leave the cloud running to try it")
@@ -52,7 +52,7 @@ def play(base: Path, plan: Plan, stay: bool) -> None:
     def say(line: str) -> None:
         print(f"{time.monotonic() - began:4.0f} s  {line}", flush=True)
 
-    say(f"The zones {HOME} and {OTHER} start, each with Placement, Nova and libvirt. Keystones: {plan.keystones}.")
+    say(f"The zones {HOME} and {OTHER} start, each with Nova, Neutron and Cinder. Keystones: {plan.keystones}.")
     with opening.running(base, plan, say) as cloud:
         story = Story(cloud, say)
         if stay:
@@ -87,7 +87,7 @@ def main(arguments: Sequence[str]) -> int:
         with cluster_lock(base.with_name(f"{base.name}.lock")):
             stop_remaining(base / "cluster.json", grace_s=0)
             shutil.rmtree(base, ignore_errors=True)
-            play(base, Plan(options.keystones), options.stay)
+            play(base, Plan(options.keystones, volumes=True), options.stay)
     except (CloudError, ClusterError, LinkError, ProcessError, OSError) as error:
         print(f"The story ends here: {error}\nLogs of the processes: {base / 'logs'}", file=sys.stderr)
         return 1

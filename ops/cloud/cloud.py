@@ -21,12 +21,11 @@ from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.wiring import INIT_IMAGE_SETTINGS
 from ops.cloud import guest, stand_in
-from ops.cloud.cinder import Cinder
 from ops.cloud.identity import Identity, Way
 from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
 from ops.cloud.mariadb import MariaDb
-from ops.cloud.neutron import Neutron
-from ops.cloud.nova import USER, Nova, Settings, Site
+from ops.cloud.nova import USER, Nova, Settings, Site, disks_in
+from ops.cloud.services import Cinder, Neutron, Service
 from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
 from ops.dev.rabbitmq import RabbitMq
 from raftreg.service.settings import to_toml
@@ -40,13 +39,16 @@ STORE = {"name": "default", "type": "filesystem", "directory": "data/data", "ded
 @dataclass(frozen=True)
 class Plan:
     """The choices of a cloud. With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf.
-    With `spare`, there is a third zone SPARE, which has only a gateway."""
+    With `spare`, there is a third zone SPARE, which has only a gateway. With `volumes`, each zone has Cinder and Ceph.
+    Without `networks`, a stand-in that has none replaces Neutron."""
 
     keystones: Way = Way.COMMON
     token_life_s: int = TOKEN_LIFE_S
     ceph: bool = False
     nova: Settings = field(default_factory=dict)
     spare: bool = False
+    volumes: bool = False
+    networks: bool = True
 
 
 class Cloud:
@@ -60,9 +62,11 @@ class Cloud:
         base.mkdir(0o700, parents=True)
         self.base, self.logs, self.clouds_yaml = base, base / "logs", base / "clouds.yaml"
         sockets = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud-", dir="/tmp")))
-        self.ceph = stack.enter_context(ceph.running(base / "ceph")) if plan.ceph else None
-        if self.ceph:
-            self.ceph.start_manager(stack)
+        with_ceph = ZONES if plan.volumes else [HOME] * plan.ceph
+        self.cephs = {zone: stack.enter_context(ceph.running(base / f"ceph-{zone}")) for zone in with_ceph}
+        for cluster in self.cephs.values():
+            cluster.start_manager(stack)
+        self.ceph = self.cephs[HOME] if plan.ceph else None
         gateways = {f"{zone}-1": zone for zone in (*sorted(ZONES), *[SPARE] * plan.spare)}
         self.cluster = Cluster(
             base,
@@ -74,14 +78,10 @@ class Cloud:
         )
         stack.callback(self.cluster.stop)
         self.cluster.prepare()
-        self.neutrons = {zone: Neutron() for zone in ZONES}
-        self.cinders = {zone: Cinder(base / zone / "volumes") for zone in ZONES}
+        self.neutrons: dict[str, Service] = {}
+        self.cinders: dict[str, Service] = {}
         self._stand_ins = {
-            zone: {
-                "network": stack.enter_context(stand_in.serving(self.neutrons[zone].answer)),
-                "block-storage": stack.enter_context(stand_in.serving(self.cinders[zone].answer)) + "/v3",
-            }
-            for zone in ZONES
+            zone: {} if plan.networks else {"network": stack.enter_context(stand_in.empty_neutron())} for zone in ZONES
         }
         self._database = MariaDb(base / "mariadb", sockets / "mariadb", self.logs / "mariadb.log")
         stack.callback(self._database.process.kill)
@@ -95,20 +95,35 @@ class Cloud:
             site = Site(
                 zone, base / zone / "nova", sockets, self.logs, self._database, transport, self.identity.urls[zone]
             )
-            self.novas[zone] = Nova(site, stack, self._ceph_of(zone), self.identity.nova_settings(zone), plan.nova)
+            disks = disks_in(self.cephs[zone], zone) if self._ceph_of(zone) else {}
+            settings = disks, self.identity.nova_settings(zone), plan.nova
+            self.novas[zone] = Nova(site, stack, self.cephs.get(zone), *settings)
+            self.neutrons[zone] = Neutron(site, stack)
+            if plan.volumes:
+                self.cinders[zone] = Cinder(site, stack, self.cephs[zone])
             address = self.cluster.zones[zone].url.removeprefix("http://")
             self.image_urls[zone] = f"http://{self.cluster.links.create(self.images_link(zone), address)}"
 
+    def services(self, zone: str) -> dict[str, Service]:
+        """The zone's real Neutron and Cinder, by their types in the catalogue."""
+        found = {"network": self.neutrons[zone], "block-storage": self.cinders.get(zone)}
+        return {kind: service for kind, service in found.items() if service and kind not in self._stand_ins[zone]}
+
     def start(self) -> None:
-        """Start all processes. Nova goes on starting after this returns."""
+        """Start all processes. Nova, Neutron and Cinder go on starting after this returns."""
         guest.build(self.base)
         self._database.start()
         keystones = [partial(keystone.start, region=zone) for zone, keystone in self.identity.own.items()]
         self._together(self._rabbit.start, *keystones, *(nova.prepare for nova in self.novas.values()))
+        for service in (service for zone in ZONES for service in self.services(zone).values()):
+            service.create_database()
+            self.cluster.adopt([service])
+            self.cluster.start_process(service.name)
         self.identity.add_users()
         self.identity.write_clouds_yaml(self.clouds_yaml)
         for zone, nova in self.novas.items():
             services = {"compute": nova.url, "placement": nova.placement_url, **self._stand_ins[zone]}
+            services |= {kind: service.url for kind, service in self.services(zone).items()}
             self.identity.offer(zone, image=self.image_urls[zone], **services)
             self._configure_gateways(zone)
             self.cluster.start_process(nova.process.name)
@@ -120,7 +135,10 @@ class Cloud:
         others: list[Process] = [self._database.process, self._rabbit.epmd, self._rabbit.server]
         others += [keystone.process for keystone in self.identity.own.values()]
         others += [process for nova in self.novas.values() for process in nova.processes]
-        others += [self.ceph.monitor, self.ceph.osd, self.ceph.manager] if self.ceph else []
+        for zone, cluster in self.cephs.items():
+            for daemon in (cluster.monitor, cluster.osd, cluster.manager):
+                daemon.name = f"{zone}-{daemon.name}"  # the state file needs unique names
+                others.append(daemon)
         self.cluster.adopt(others)
         with ThreadPoolExecutor(len(steps)) as pool:
             futures = [pool.submit(step) for step in steps]
@@ -162,14 +180,17 @@ class Cloud:
         words = (*line.split(), "--config", self.cluster.wiring.registry)
         return run_module("raftreg.cli.main", *words, timeout_s=WAIT_MAX_S, status=status)
 
+    def report(self) -> dict[str, Any]:
+        """The first page of the registry's report by server."""
+        return self.cluster.ask_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
+
     def reported(self, server_id: str) -> dict[str, Any]:
         """The server's line of `raftreg server list`; empty if it has none."""
-        page = self.cluster.ask_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
-        return next((one for one in page["servers"] if one["server"] == server_id), {})
+        return next((one for one in self.report()["servers"] if one["server"] == server_id), {})
 
-    def edit_nova(self, zone: str, statement: str) -> None:
-        """Run SQL in the database of the zone's cell, for a state that would take days or other hardware."""
-        self._database.execute(f"USE {zone}_nova", statement)
+    def edit_nova(self, zone: str, statement: str) -> str:
+        """Run SQL in the database of the zone's cell, for a state that would take days, or that no API shows."""
+        return self._database.execute(f"USE {zone}_nova", statement)
 
     def cut(self, zone: str, mode: Mode = "blackhole") -> None:
         """Cut the links between the zone and the rest of the cloud."""
@@ -193,12 +214,14 @@ class Cloud:
             yield
 
     def burn(self, zone: str) -> None:
-        """Kill the zone's guests, Nova, gateways, Ceph and Keystone, and erase their data, unless that is done."""
+        """Kill the zone's guests, services, gateways, Ceph and Keystone, and erase their data, unless that is done."""
         if not (self.base / zone).exists():
             return
         self.cluster.kill(*self.gateways(zone))
         self.novas[zone].destroy()
-        if own := self._ceph_of(zone):
+        for service in self.services(zone).values():
+            service.kill()
+        if own := self.cephs.get(zone):
             own.osd.kill()  # its data are in memory
         if zone in self.identity.own:
             self.identity.own[zone].process.kill()

@@ -1,6 +1,6 @@
 """What the compute service of this cloud does otherwise than Nova's. `serve` runs this file in that process.
 
-Guests get no network card for their ports, which would need devices of the machine, and a volume is a file. The fake
+Guests get no network card for their ports, which would need devices of the machine. The fake
 driver, which has no guests, uploads a small image as a snapshot, and fails or hangs if a server's metadata say so.
 """
 
@@ -16,18 +16,18 @@ from typing import Any
 
 _libvirt = importlib.import_module("nova.virt.libvirt.driver").LibvirtDriver
 _fake = importlib.import_module("nova.virt.fake").FakeDriver
-_guest_xml, _volume_config = _libvirt._get_guest_xml, _libvirt._get_volume_config
+_guest_xml = _libvirt._get_guest_xml
 _init_host, _spawn = _fake.init_host, _fake.spawn
 
 
-def _xml_without_cards(driver: Any, context: Any, instance: Any, _networks: Any, *more: Any, **options: Any) -> Any:
+def _wait_for_ports(networks: Any) -> None:
+    """Nova binds the ports in the background. The first use of their list waits for that, and raises its error."""
+    list(networks or ())
+
+
+def _xml_without_cards(driver: Any, context: Any, instance: Any, networks: Any, *more: Any, **options: Any) -> Any:
+    _wait_for_ports(networks)
     return _guest_xml(driver, context, instance, [], *more, **options)
-
-
-def _volume_as_file(*arguments: Any) -> Any:
-    disk = _volume_config(*arguments)
-    disk.source_type, disk.driver_cache, disk.driver_io = "file", "writeback", None
-    return disk
 
 
 def _fake_init_host(driver: Any, host: str) -> None:
@@ -43,6 +43,7 @@ def _fail_if_asked(driver: Any, instance: Any, step: str) -> None:
 
 
 def _fake_spawn(driver: Any, context: Any, instance: Any, *more: Any, **options: Any) -> None:
+    _wait_for_ports(options.get("network_info"))
     _fail_if_asked(driver, instance, "spawn")
     _spawn(driver, context, instance, *more, **options)
 
@@ -66,7 +67,7 @@ def _fake_snapshot(driver: Any, context: Any, instance: Any, image: str, update_
     importlib.import_module("nova.image.glance").API().update(context, image, fields, data)
 
 
-_libvirt._get_guest_xml, _libvirt._get_volume_config = _xml_without_cards, _volume_as_file
+_libvirt._get_guest_xml = _xml_without_cards
 _libvirt.plug_vifs = _libvirt._unplug_vifs = lambda *_, **__: None
 _libvirt.get_volume_connector = lambda *_: {"host": "local"}  # or it would examine the machine's storage adapters
 _fake.init_host, _fake.spawn, _fake.snapshot = _fake_init_host, _fake_spawn, _fake_snapshot

@@ -26,7 +26,7 @@ def why_not() -> str | None:
     if sys.platform != "linux" or os.geteuid() != 0:
         return "The cloud needs Debian and root, as Nova's compute service does: run `make deps cloud` as root."
     missing = deps.missing_cloud_packages()
-    missing += [name for name in ("erl", "qemu-img", "unshare") if not programs.program(name)]
+    missing += [name for name in ("ceph-mgr", "erl", "qemu-img", "unshare") if not programs.program(name)]
     missing += [] if deps.rabbitmq_server() else ["rabbitmq-server"]
     if missing:
         return f"These are not installed: {', '.join(missing)}. Run `make deps`."

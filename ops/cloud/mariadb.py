@@ -1,4 +1,4 @@
-"""A MariaDB for Nova and Placement. It has no accounts, so it listens only on a socket in a private directory."""
+"""A MariaDB for the services. It has no accounts, so it listens only on a socket in a private directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ops.cloud import machine
 _OPTIONS = (
     "--user=root", "--skip-networking", "--skip-grant-tables", "--character-set-server=utf8", "--debug-no-sync",
     "--innodb-flush-log-at-trx-commit=0", "--innodb-flush-method=nosync", "--innodb-file-per-table=0",
-    "--innodb-log-file-size=16M", "--innodb-stats-persistent=0",
+    "--innodb-log-file-size=16M", "--innodb-stats-persistent=0", "--max-connections=1000",
 )  # fmt: skip
 
 
@@ -33,5 +33,7 @@ class MariaDb:
     def url(self, database: str) -> str:
         return f"mysql+pymysql://root@localhost/{database}?unix_socket={self._socket}"
 
-    def execute(self, *statements: str) -> None:
-        machine.run("mariadb", "--no-defaults", f"--socket={self._socket}", "--execute", ";".join(statements))
+    def execute(self, *statements: str) -> str:
+        """Returns the selected rows."""
+        options = "--no-defaults", f"--socket={self._socket}", "--raw", "--skip-column-names"
+        return machine.run("mariadb", *options, "--execute", ";".join(statements))

@@ -25,13 +25,20 @@ Settings = Mapping[str, Mapping[str, object]]
 USER = "nova"
 _SERVE = (str(setup.OPENSTACK.python), "-P", str(Path(__file__).with_name("serve.py")))
 _DATABASES = ("placement", "api", "nova", "nova_cell0")
-# Where it differs from Nova's defaults for no reason but this small and busy machine. [glance] has the defaults.
+# Where the services differ from their defaults for no reason but this small and busy machine.
+_PATIENT: Settings = {
+    "DEFAULT": {"rpc_response_timeout": int(WAIT_MAX_S), "service_down_time": 3600, "report_interval": 60},
+    "oslo_messaging_rabbit": {"heartbeat_timeout_threshold": 0},
+    "oslo_messaging_notifications": {"driver": "noop"},
+}
+# Likewise for Nova alone. [glance] has the defaults.
 _SMALL: Settings = {
     "DEFAULT": {
         "my_ip": HOST,
-        "rpc_response_timeout": int(WAIT_MAX_S),
-        "service_down_time": 3600,
-        "report_interval": 60,
+        # Neutron has no agent that would report a port as plugged.
+        "vif_plugging_timeout": 0,
+        "vif_plugging_is_fatal": False,
+        "initial_cpu_allocation_ratio": 100,
         "periodic_fuzzy_delay": 0,
         # The guest ignores the power button.
         "shutdown_timeout": 1,
@@ -42,14 +49,12 @@ _SMALL: Settings = {
     "scheduler": {"workers": 1, "discover_hosts_in_cells_interval": 3},
     "libvirt": {"virt_type": "qemu", "cpu_mode": "none"},
     "vnc": {"enabled": False},
-    "oslo_messaging_rabbit": {"heartbeat_timeout_threshold": 0},
-    "oslo_messaging_notifications": {"driver": "noop"},
 }
 
 
 @dataclass(frozen=True)
 class Site:
-    """What the Nova of a zone uses. `sockets` is a private directory with a short path."""
+    """What the services of a zone use. `directory` is Nova's. `sockets` is a private directory with a short path."""
 
     zone: str
     directory: Path
@@ -59,9 +64,18 @@ class Site:
     transport_url: str
     auth_url: str
 
+    @property
+    def account(self) -> dict[str, str]:
+        """The login of all services."""
+        return {
+            "auth_type": "password", "auth_url": self.auth_url, "region_name": self.zone, "username": USER,
+            "password": PASSWORD, "project_name": "service",
+            "user_domain_id": "default", "project_domain_id": "default",
+        }  # fmt: skip
+
 
 class Nova:
-    """The processes end with `stack`. With `ceph`, the guests' disks are there, as docs/guide/ceph.md describes."""
+    """The processes end with `stack`. Guests can use disks in `ceph`."""
 
     def __init__(self, site: Site, stack: ExitStack, ceph: cephs.Ceph | None, *settings: Settings) -> None:
         self._site, zone = site, site.zone
@@ -73,7 +87,9 @@ class Nova:
         self.instances.mkdir(parents=True)
         self._compute_log = site.logs / f"{zone}-nova-compute.log"
         self._libvirt = Libvirt(f"{zone}-libvirt", site.sockets / zone, site.logs)
-        self._configure(_SMALL, self._on_ceph(ceph) if ceph else {}, *settings)
+        if ceph:
+            self._libvirt.add_secret(ceph, USER)
+        self._configure(_SMALL, *settings)
         env = {"PYTHONPATH": str(self._bindings()), "OS_NOVA_DISABLE_EVENTLET_PATCHING": "true"}
         arguments = {"placement": [self._placement.address], "nova": [self._api.address, f"{site.logs}/{zone}-nova"]}
         self._placement_process, self.process = (
@@ -116,45 +132,53 @@ class Nova:
             (linked / module.name).symlink_to(module)
         return linked
 
-    def _on_ceph(self, ceph: cephs.Ceph) -> Settings:
-        self._libvirt.add_secret(ceph, USER)
-        options = {
-            "images_type": "rbd", "images_rbd_pool": "vms", "images_rbd_ceph_conf": ceph.conf, "rbd_user": USER,
-            "rbd_secret_uuid": ceph.fsid, "images_rbd_glance_store_name": f"{self._site.zone}.{ceph.store()['name']}",
-        }  # fmt: skip
-        return {"libvirt": options}
-
     def _configure(self, *settings: Settings) -> None:
         site, file = self._site, self._site.directory / "nova.conf"
         placement, api, main, _ = (site.database.url(f"{site.zone}_{name}") for name in _DATABASES)
-        account = {
-            "auth_type": "password", "auth_url": site.auth_url, "region_name": site.zone, "username": USER,
-            "password": PASSWORD, "project_name": "service",
-            "user_domain_id": "default", "project_domain_id": "default",
-        }  # fmt: skip
-        tokens = {"keystone_authtoken": account | {"interface": "public", "service_token_roles_required": "true"}}
+        account = site.account
         database = {"placement_database": {"connection": placement, "sync_on_startup": True}}
-        _write(site.directory / "placement.conf", tokens, database)
+        configure(site.directory / "placement.conf", site, database)
         own: Settings = {
-            "DEFAULT": {
-                "host": f"{site.zone}-host",
-                "state_path": site.directory,
-                "transport_url": site.transport_url,
-                "compute_driver": "libvirt.LibvirtDriver",
-            },
+            "DEFAULT": {"compute_driver": "libvirt.LibvirtDriver"},
             "api_database": {"connection": api},
             "database": {"connection": main},
             "placement": account,
             "neutron": account,
-            "cinder": {"catalog_info": "block-storage::publicURL", "os_region_name": site.zone},
-            "service_user": account | {"send_service_user_token": "true"},
+            "cinder": account | {"catalog_info": "block-storage::publicURL", "os_region_name": site.zone},
             "libvirt": {"connection_uri": self._libvirt.uri},
-            "oslo_concurrency": {"lock_path": site.directory / "locks"},
-            # The default begins with sudo.
-            "nova_sys_admin": {"helper_command": shlex.join(["env", *_SERVE, "privsep", f"--config-file={file}"])},
+            "nova_sys_admin": {"helper_command": privsep_command(file)},
         }
-        _write(file, tokens, own, *settings)
+        configure(file, site, own, *settings)
         shutil.copy(setup.OPENSTACK.path / "etc" / "nova" / "api-paste.ini", site.directory)
+
+
+def disks_in(ceph: cephs.Ceph, zone: str) -> Settings:
+    """Nova's settings for root disks in Ceph, as docs/guide/ceph.md describes."""
+    options = {
+        "images_type": "rbd", "images_rbd_pool": "vms", "images_rbd_ceph_conf": ceph.conf, "rbd_user": USER,
+        "rbd_secret_uuid": ceph.fsid, "images_rbd_glance_store_name": f"{zone}.{ceph.store()['name']}",
+    }  # fmt: skip
+    return {"libvirt": options}
+
+
+def serve_command(*arguments: object) -> list[str]:
+    return [*_SERVE, *map(str, arguments)]
+
+
+def privsep_command(file: Path) -> str:
+    """The default begins with sudo."""
+    return shlex.join(["env", *serve_command("privsep", f"--config-file={file}")])
+
+
+def configure(file: Path, site: Site, *settings: Settings) -> None:
+    """Write a service's file, with the settings that all services of the zone have."""
+    common: Settings = {
+        "DEFAULT": {"host": f"{site.zone}-host", "state_path": file.parent, "transport_url": site.transport_url},
+        "keystone_authtoken": site.account | {"interface": "public", "service_token_roles_required": "true"},
+        "service_user": site.account | {"send_service_user_token": "true"},
+        "oslo_concurrency": {"lock_path": file.parent / "locks"},
+    }
+    _write(file, common, _PATIENT, *settings)
 
 
 def _write(file: Path, *layers: Settings) -> None:

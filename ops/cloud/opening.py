@@ -28,7 +28,15 @@ def running(base: Path, plan: Plan, say: Callable[[str], None] = print) -> Itera
         User(cloud, HOME, ADMIN, say).openstack(f"image create --public --disk-format {kind} --file '{file}' {IMAGE}")
         for zone in ZONES:
             _open_nova(User(cloud, zone, ADMIN))
+            _wait_for_services(User(cloud, zone, ADMIN))
         yield cloud
+
+
+def _wait_for_services(admin: User) -> None:
+    for service in admin.cloud.services(admin.zone).values():
+        service.wait_listening(service.address, WAIT_MAX_S)
+    if cinder := admin.cloud.cinders.get(admin.zone):
+        cinder.wait_for(lambda: admin.cinder("scheduler-stats/get_pools")["pools"], WAIT_MAX_S, 2 * LOOK_EVERY_S)
 
 
 def _open_nova(admin: User) -> None:

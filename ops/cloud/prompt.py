@@ -25,7 +25,7 @@ The cloud keeps running. In another terminal, as root:
   {raftreg} rule list --config {registry}
   {raftreg} server list --max-age 1d --config {registry}
   {zonegw} server backup --os-cloud {home}-admin
-  {zonegw} server restore --os-cloud {other}-admin --from {home} --dry-run
+  {zonegw} server restore --os-cloud {other}-admin --from {home} --create-networks --dry-run
 
 The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
 """

@@ -1,10 +1,10 @@
-"""Runs Placement, or all services of Nova, in the environment of OpenStack. It imports nothing of this project.
+"""Runs Placement, Nova, Neutron or Cinder in the environment of OpenStack. It imports nothing of this project.
 
     serve.py placement DIRECTORY HOST:PORT
-    serve.py nova DIRECTORY HOST:PORT LOG_PREFIX
+    serve.py nova|neutron|cinder DIRECTORY HOST:PORT LOG_PREFIX
     serve.py privsep ARGUMENT...
 
-The imports take longer than all else, so one process makes them, and forks for each command and service of Nova.
+The imports take longer than all else, so one process makes them, and forks for each command and service.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from functools import partial
 
 SERVICES = ("conductor", "scheduler", "compute")
 PREPARATIONS = ("api_db sync", "cell_v2 map_cell0", "cell_v2 create_cell --name cell1", "db sync")
+# Eventlet's replacement opens an epoll descriptor, which all later children would share.
+_waitpid = os.waitpid
 
 
 def serve_api(module: str, address: str) -> None:
@@ -68,16 +70,56 @@ def nova(directory: str, address: str, log_prefix: str) -> str:
             return f"nova-manage {command} failed"
     mains["compute"] = partial(compute, mains["compute"])
     mains["api"] = partial(serve_api, "nova.wsgi.osapi_compute", address)
-    logs = {name: f"{log_prefix}-{name}.log" for name in ("api", *SERVICES)}
-    children = {forked(mains[name], [f"nova-{name}", *options], log): name for name, log in logs.items()}
-    while (ended := os.wait()[0]) not in children:
+    return supervise("nova", {name: mains[name] for name in ("api", *SERVICES)}, options, log_prefix)
+
+
+def supervise(service: str, mains: dict[str, Callable[[], int | None]], options: list[str], log_prefix: str) -> str:
+    """Run the programs until one ends. Returns the reason."""
+    children = {
+        forked(mains[name], [f"{service}-{name}", *options], f"{log_prefix}-{name}.log"): name for name in mains
+    }
+    while (ended := _waitpid(-1, 0)[0]) not in children:
         pass  # an orphan
-    return f"nova-{children[ended]} has ended; see {logs[children[ended]]}"
+    return f"{service}-{children[ended]} has ended; see {log_prefix}-{children[ended]}.log"
+
+
+def run_main(module: str) -> int | None:
+    status: int | None = importlib.import_module(module).main()
+    return status
+
+
+def neutron(directory: str, address: str, _log_prefix: str) -> str:
+    gc.disable()
+    sys.argv[1:] = options = ["--config-file", f"{directory}/neutron.conf"]
+    migrate = partial(run_main, "neutron.db.migration.cli")
+    if _waitpid(forked(migrate, ["neutron-db-manage", *options, "upgrade", "heads"]), 0)[1]:
+        return "neutron-db-manage failed"
+    importlib.import_module("neutron.wsgi.api")
+    gc.freeze()
+    gc.enable()
+    serve_api("neutron.wsgi.api", address)
+    return "Neutron has ended"
+
+
+def cinder(directory: str, _address: str, log_prefix: str) -> str:
+    gc.disable()
+    importlib.import_module("cinder.objects").register_all()
+    importlib.import_module("cinder.service")
+    gc.freeze()
+    gc.enable()
+    options = ["--config-file", f"{directory}/cinder.conf"]
+    if _waitpid(forked(partial(run_main, "cinder.cmd.manage"), ["cinder-manage", *options, "db", "sync"]), 0)[1]:
+        return "cinder-manage failed"
+    names = "api", "scheduler", "volume"
+    return supervise("cinder", {name: partial(run_main, f"cinder.cmd.{name}") for name in names}, options, log_prefix)
 
 
 def main() -> str | None:
-    # For the default of `my_ip`, an import of Nova would ask the kernel for its route to an outside address.
-    vars(importlib.import_module("oslo_utils.netutils"))["get_my_ipv4"] = lambda: "127.0.0.1"
+    if sys.argv[1] == "cinder":  # eventlet must come before all other imports
+        importlib.import_module("cinder.monkey_patch").patch()
+    # For the defaults of `my_ip` and `my_ipv6`, an import would ask the kernel for its route to an outside address.
+    loopback = {"get_my_ipv4": lambda: "127.0.0.1", "get_my_ipv6": lambda: "::1"}
+    vars(importlib.import_module("oslo_utils.netutils")).update(loopback)
     service = sys.argv.pop(1)
     if service == "privsep":
         importlib.import_module("oslo_privsep.daemon").helper_main()
@@ -88,7 +130,7 @@ def main() -> str | None:
     if service == "placement":
         serve_api("placement.wsgi.api", address)
         return None
-    return nova(directory, address, *rest)
+    return {"nova": nova, "neutron": neutron, "cinder": cinder}[service](directory, address, *rest)
 
 
 if __name__ == "__main__":

@@ -12,9 +12,17 @@ from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, check, until
 from ops.dev.keystone import USER as ADMIN
 
-SERVER = "web"
+SERVER, NETWORK, GROUP = "web", "private", "https"
 # Longer than Nova's three repetitions of an upload, a second apart.
 STORE_AWAY_S = 5
+
+
+def _port_of(user: User, server: str) -> str:
+    """Neutron's record of the server's only port."""
+    (port,) = user.neutron(f"ports?device_id={user.server(server)['id']}")["ports"]
+    (group,) = (user.neutron(f"security-groups/{key}")["security_group"] for key in port["security_groups"])
+    allowed = [rule["port_range_min"] for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
+    return f"{port['mac_address']}, {port['fixed_ips'][0]['ip_address']}, group {group['name']}, open ports {allowed}"
 
 
 class Story:
@@ -42,7 +50,11 @@ class Story:
         self._burn(self._back_up_all())
 
     def boot_and_back_up(self) -> None:
-        self._say(f"Alice boots a server in {HOME}. Every second its guest writes a record to its disk.")
+        self._say(f"Alice has a network and a security group, only in {HOME}.")
+        self._home.add("subnet", network_id=self._home.add("network", name=NETWORK), cidr="10.1.0.0/24", ip_version=4)
+        https = {"direction": "ingress", "protocol": "tcp", "port_range_min": 443, "port_range_max": 443}
+        self._home.add("security_group_rule", security_group_id=self._home.add("security_group", name=GROUP), **https)
+        self._say(f"She boots a server in {HOME}. Every second its guest writes a record to its disk.")
         report = self._boot(self._home, SERVER, IMAGE)
         check(report.booted_at == 0, f"a new disk is not empty: {report}")
         self._say("She backs it up.")
@@ -104,15 +116,20 @@ class Story:
         self._cloud.heal()
 
     def _burn(self, before: dict[str, Report]) -> None:
-        self._say(f"{HOME} burns: its guests, Nova, Keystone and gateways are killed, and their disks are erased.")
+        ports = {name: _port_of(self._home, name) for name in before}
+        self._say(f"{HOME} is lost: its guests, services and gateways are killed, and their disks are erased.")
         self._cloud.burn(HOME)
-        self._say(f"The operator brings its servers back in {OTHER}.")
-        self._operate(OTHER, f"restore --from {HOME}")
+        self._say(f"The operator restores its servers and their networks in {OTHER}.")
+        self._operate(OTHER, f"restore --from {HOME} --create-networks")
         for name, saved in before.items():
             self._check_data(self._console(name, self._other.report(name)), saved)
+            check((port := _port_of(self._other, name)) == ports[name], f"its port had {ports[name]}, and has {port}")
+            self._say(f"  Its port is as before: {port}.")
+        self._say("Alice also has Cinder make a volume of an earlier backup.")
+        self._say(f"  The volume {self._other.add_volume('wednesday')} is available.")
 
     def _boot(self, user: User, server: str, image: str) -> Report:
-        return self._console(server, user.boot(server, image))
+        return self._console(server, user.boot(server, image, f"--network {NETWORK} --security-group {GROUP}"))
 
     def _console(self, server: str, report: Report) -> Report:
         self._say(f"  The console of {server} says: {report}")
@@ -152,6 +169,7 @@ class Story:
         self._show_report()
 
     def _show_report(self) -> None:
+        until("the report's sums", lambda: self._cloud.report().get("sums", {}).get("applying") is False)
         self._say("  The operator asks which servers would come back:")
         self._say("  $ raftreg server list")
         for line in self._cloud.raftreg("server list").splitlines():

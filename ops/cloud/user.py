@@ -69,13 +69,13 @@ class User:
         """The words of `zonegw server LINE` with this user's login."""
         return python_command("zonegw.cli.main", "server", *shlex.split(line), "--os-cloud", f"{self.zone}-{self.name}")
 
-    def zonegw_server(self, line: str, status: int = 0) -> str:
-        """Run `zonegw server LINE`, which must end with `status`. Returns its output, or without one its errors."""
+    def zonegw_server(self, line: str, status: int | None = 0) -> str:
+        """Run `zonegw server LINE`, which must end with `status`, if any. Returns its output, or else its errors."""
         self._say(f"  $ zonegw server {line} --os-cloud {self.zone}-{self.name}")
         env = machine.variables() | self.variables()
         done = subprocess.run(self.server_command(line), env=env, cwd=ROOT, input="", capture_output=True, text=True)
         check(
-            done.returncode == status,
+            status in (None, done.returncode),
             f"`zonegw server {line}` ended with {done.returncode}: {done.stdout}{done.stderr}",
         )
         return done.stdout or done.stderr
@@ -90,7 +90,9 @@ class User:
 
     def log_in(self) -> None:
         """Get a new token for `ask`. A cut does not prevent that."""
-        self._token, _ = self.cloud.identity.keystones[self.zone].log_in(self.name, PASSWORD, PROJECTS[self.name])
+        self._token, _ = self.cloud.identity.keystones[self.zone].log_in(
+            self.name, PASSWORD, PROJECTS.get(self.name, self.name)
+        )
 
     def ask(self, url: str, body: Document | None = None, method: str | None = None) -> Any:
         """By default GET, or POST with a body. A token that has ended is renewed. Raises OSError."""
@@ -104,12 +106,35 @@ class User:
         return self._send(url, body, method)
 
     def _send(self, url: str, body: Document | None, method: str | None) -> Any:
-        versions = "compute 2.96, placement 1.39"
+        versions = "compute 2.96, placement 1.39, volume 3.70"
         kind = "application/openstack-images-v2.1-json-patch" if method == "PATCH" else "application/json"
         headers = {"X-Auth-Token": self._token, "Content-Type": kind, "OpenStack-API-Version": versions}
         request = Request(url, None if body is None else json.dumps(body).encode(), headers, method=method)
         with urlopen(request, timeout=machine.WAIT_MAX_S) as answer:
             return json.loads(answer.read() or "null")
+
+    def neutron(self, path: str, body: Document | None = None, method: str | None = None) -> Any:
+        return self.ask(f"{self.cloud.neutrons[self.zone].url}/v2.0/{path}", body, method)
+
+    def cinder(self, path: str, body: Document | None = None, method: str | None = None) -> Any:
+        return self.ask(f"{self.cloud.cinders[self.zone].url}/{path}", body, method)
+
+    def add(self, kind: str, **fields: object) -> str:
+        """Create an object in Neutron, such as a `security_group`, and return its ID."""
+        path = f"{kind}s".replace("_", "-").replace("policys", "policies")
+        return str(self.neutron(path, {kind: fields})[kind]["id"])
+
+    def add_volume(self, image: str) -> str:
+        """Create a volume from an image, and return its ID once it is available."""
+        volume = self.cinder("volumes", {"volume": {"size": 1, "imageRef": self.image(image)["id"]}})["volume"]["id"]
+
+        def is_available() -> bool:
+            status: str = self.cinder(f"volumes/{volume}")["volume"]["status"]
+            check(status != "error", f"Cinder could not create a volume from {image}")
+            return status == "available"
+
+        until(f"a volume from {image}", is_available)
+        return str(volume)
 
     def image(self, name: str) -> Document:
         """The newest image of this name; empty if there is none."""
@@ -171,9 +196,9 @@ class User:
         request = {"os-getConsoleOutput": {"length": 3}}
         return until(f"a line on the console of {name}", lambda: guest.last_report(self.ask(url, request)["output"]))
 
-    def boot(self, name: str, image: str) -> guest.Report:
+    def boot(self, name: str, image: str, options: str = "--no-network") -> guest.Report:
         """Create a server, and wait until its guest runs."""
-        self.openstack(f"server create --flavor {FLAVOR} --no-network --image {image} {name}")
+        self.openstack(f"server create --flavor {FLAVOR} {options} --image {image} {name}")
         return self.report(name)
 
     def begin_backup(self, server: str, name: str, rotate: int = 2) -> None:

@@ -1,4 +1,4 @@
-"""`make deps`: installs what tests need beyond Python packages. Only this module installs system packages.
+"""`make deps`: installs what tests need beyond Python and make. Only this module installs system packages.
 
 It uses the standard library only and needs no environment. What can't be installed is skipped, and named at the end
 with the reason; tests that need it are skipped too. The exit status is 1 only if set-up itself lacks something.
@@ -355,6 +355,15 @@ def hypervisor_and_database() -> str:
     return "are installed"
 
 
+def openstack() -> str:
+    """The Python environment with OpenStack's services."""
+    try:
+        setup.prepare(setup.OPENSTACK)
+    except setup.SetupError as error:
+        raise Skipped(str(error)) from None
+    return f"are in {setup.OPENSTACK.path}"
+
+
 def conda_programs() -> str:
     """What Debian lacks, from conda-forge in .run/conda."""
     if all(map(program, CONDA_PACKAGES)):
@@ -383,4 +392,5 @@ DEPENDENCIES = (
     Dependency("libvirt, qemu and MariaDB", "make cloud and its tests", hypervisor_and_database),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
+    Dependency("Keystone, Nova, Neutron and Cinder", "make cloud and its tests", openstack),
 )

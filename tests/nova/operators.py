@@ -1,10 +1,15 @@
 """What the tests of `zonegw server` do in a cloud."""
 
 import json
+import signal
+import subprocess
 
+from chaos.checkout import ROOT
+from chaos.cluster.processes import python_command
+from ops.cloud import machine
 from ops.cloud.identity import PROJECTS
 from ops.cloud.opening import IMAGE
-from ops.cloud.user import FLAVOR, User, until
+from ops.cloud.user import FLAVOR, TASK, User, until
 from ops.dev.keystone import USER as ADMIN
 
 ALL = "?all_tenants=1"
@@ -89,3 +94,29 @@ def act(user, server_id, action):
 def delete(user, server_id):
     user.ask(f"{user.nova.url}/servers/{server_id}", method="DELETE")
     until("the delete", lambda: server_id not in str(user.ask(f"{user.nova.url}/servers{ALL * (user.name == ADMIN)}")))
+
+
+def empty(operator):
+    for server in operator.all_servers():
+        operator.ask(f"{operator.nova.url}/servers/{server['id']}", method="DELETE")
+    until("the deletes", lambda: not operator.ask(f"{operator.nova.url}/servers{ALL}&limit=1")["servers"])
+
+
+def watched(operator, line, kill_at=0):
+    """None if the command was killed; else it has succeeded, and these are its figures."""
+    command = python_command("tests.nova.watched", kill_at, *operator.server_command(line)[3:])
+    env = machine.variables() | operator.variables()
+    done = subprocess.run(command, env=env, cwd=ROOT, input="", capture_output=True, text=True)
+    assert done.returncode in (0, -signal.SIGKILL), done.stdout + done.stderr
+    return None if done.returncode else json.loads(done.stderr.splitlines()[-1])
+
+
+def quiet(operator):
+    """The servers, once Nova has finished with them."""
+    until("Nova", lambda: not any(one[TASK] or one["status"] == "BUILD" for one in operator.all_servers()))
+    return operator.all_servers()
+
+
+def edit(user, image, **properties):
+    patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
+    user.ask(f"{user.cloud.cluster.zones[user.zone].url}/v2/images/{image}", patch, "PATCH")

@@ -1,31 +1,27 @@
-"""`zonegw server` with Nova's fake driver: SIGKILL, failures, rights, and 500 servers.
+"""`zonegw server` with Nova's fake driver: SIGKILL, failures and rights.
 
 No zone burns here, so restores are forced. Each test removes its servers and backups.
 """
 
 import json
-import random
 import signal
 import subprocess
-from collections import Counter
 from itertools import count
 
 import pytest
 
 from chaos.checkout import ROOT
-from chaos.cluster.processes import python_command
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
-from ops.cloud.user import TASK, User, until
-from tests.harness.seeds import SEED
+from ops.cloud.user import User, until
 from tests.nova.conftest import NEEDS, TIMEOUT_S
-from tests.nova.operators import ALL, Operator, act, create, delete, request, settled
+from tests.nova.operators import Operator, act, create, delete, edit, empty, quiet, settled, watched
+from tests.nova.projects import Tenant
 
-pytestmark = [NEEDS, pytest.mark.timeout(5 * TIMEOUT_S), pytest.mark.release]
+pytestmark = [NEEDS, pytest.mark.timeout(TIMEOUT_S), pytest.mark.release]
 
 RESTORE = f"restore --from {HOME} --force"
-SERVERS = {"bob": 100, "alice": 400}
-AT_ONCE = 50
+USERS = "alice", "bob"
 
 
 @pytest.fixture(scope="module")
@@ -38,46 +34,23 @@ def plan():
 @pytest.fixture
 def home(cloud, other):
     operator = Operator(cloud, HOME)
-    for user in SERVERS:
+    for user in USERS:
         operator.set_quota(user, -1)
     yield operator
-    if len(servers := operator.all_servers()) < AT_ONCE:
-        for server in servers:
-            delete(operator, server["id"])
-        for image in operator.all_backups():
-            operator.ask(cloud.cluster.zones[HOME].url + image["self"], method="DELETE")
-        until("the deletes in the other zone", lambda: not other.all_backups())
+    for server in operator.all_servers():
+        delete(operator, server["id"])
+    for image in operator.all_backups():
+        operator.ask(cloud.cluster.zones[HOME].url + image["self"], method="DELETE")
+    until("the deletes in the other zone", lambda: not other.all_backups())
 
 
 @pytest.fixture
 def other(cloud):
     operator = Operator(cloud, OTHER)
-    for user in SERVERS:
+    for user in USERS:
         operator.set_quota(user, -1)
     yield operator
-    if len(operator.all_servers()) < AT_ONCE:
-        empty(operator)
-
-
-def empty(operator):
-    for server in operator.all_servers():
-        operator.ask(f"{operator.nova.url}/servers/{server['id']}", method="DELETE")
-    until("the deletes", lambda: not operator.ask(f"{operator.nova.url}/servers{ALL}&limit=1")["servers"])
-
-
-def watched(operator, line, kill_at=0):
-    """None if the command was killed; else it has succeeded, and these are its figures."""
-    command = python_command("tests.nova.watched", kill_at, *operator.server_command(line)[3:])
-    env = machine.variables() | operator.variables()
-    done = subprocess.run(command, env=env, cwd=ROOT, input="", capture_output=True, text=True)
-    assert done.returncode in (0, -signal.SIGKILL), done.stdout + done.stderr
-    return None if done.returncode else json.loads(done.stderr.splitlines()[-1])
-
-
-def quiet(operator):
-    """The servers, once Nova has finished with them."""
-    until("Nova", lambda: not any(one[TASK] or one["status"] == "BUILD" for one in operator.all_servers()))
-    return operator.all_servers()
+    empty(operator)
 
 
 def backups_by_server(operator):
@@ -85,11 +58,6 @@ def backups_by_server(operator):
     for image in operator.all_backups():
         found.setdefault(image["instance_uuid"], []).append(image)
     return found
-
-
-def edit(user, image, **properties):
-    patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
-    user.ask(f"{user.cloud.cluster.zones[user.zone].url}/v2/images/{image}", patch, "PATCH")
 
 
 def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(home, other, alice):
@@ -228,7 +196,7 @@ def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_t
     home.begin_backup(ids["old"], "by-admin")
     quiet(home)
     other.add_flavor("bobs", 128, "bob")
-    cloud.neutrons[OTHER].add_network(other.project("bob"), "secret", "10.9.0.0/24")
+    Tenant(cloud, OTHER, "bob").network("secret", "10.9.0.0/24")
     edit(alice, images["flavor"], server_0='{"flavor":["bobs",1,128,1]}')
     edit(alice, images["network"], server_0='{"flavor":["tiny",1,64,1],"networks":[["secret",false,["10.9.0.1"]]]}')
     edit(alice, images["mapped"], server_0='{"flavor":["tiny",1,64,1],"host":"x","user_data":"eA=="}')
@@ -250,46 +218,3 @@ def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_t
     assert found == dict.fromkeys(("mapped", "project", old := f"restored-{ids['old']}"), other.project("alice"))
     assert (restored[old]["flavor"], "no backup describes it" in restored[old]["notes"][0]) == ("tiny", True)
     assert "no administrator" in alice.zonegw_server("backup", 2)
-
-
-def test_500_servers_get_one_backup_and_come_back_once_despite_kills_at_linear_cost(cloud, home, other):
-    draw = random.Random(SEED)
-    for name, number in SERVERS.items():
-        user = User(cloud, HOME, name)
-        for batch in range(number // AT_ONCE):
-            asked = request(user, name=f"{name}-{batch}", min_count=AT_ONCE, max_count=AT_ONCE)
-            user.ask(f"{user.nova.url}/servers", {"server": asked})
-            until("the builds", lambda: not home.ask(f"{home.nova.url}/servers{ALL}&status=BUILD&limit=1")["servers"])
-    servers = {one["id"]: one["name"] for one in quiet(home) if one["status"] == "ACTIVE"}
-    assert len(servers) == sum(SERVERS.values())
-
-    def check_linear(what, few, many):
-        """`many` are four times as many servers. Square growth would give 16."""
-        print(f"{what}: {few} for some servers, {many} for four times as many")
-        assert [name for name in few if many[name] > 6 * few[name]] == []
-
-    def through_kills(operator, line):
-        kills = 0
-        while not watched(operator, line, draw.randint(1, len(servers) // 2)):
-            kills += 1
-        print(f"{line}: {kills} kills")
-        assert kills >= 5, "a run reaches a sixth of the servers at most"
-
-    check_linear("backup", *(watched(home, f"backup --per-host 8 --project {home.project(user)}") for user in SERVERS))
-    through_kills(home, "backup --type killed --per-host 8")
-    quiet(home)
-    second = [one for one in home.all_backups() if one["backup_type"] == "killed"]
-    assert Counter(one["instance_uuid"] for one in second) == Counter(servers.keys())
-    assert {one["status"] for one in second} == {"active"}
-    for server in servers:
-        actions = home.ask(f"{home.nova.url}/servers/{server}/os-instance-actions")["instanceActions"]
-        assert [one["action"] for one in actions].count("createBackup") == 2
-
-    until("all backups in the other zone", lambda: len(other.all_backups()) == 2 * len(servers))
-    other.wait_safe(len(servers))
-    some = list(servers)
-    check_linear("restore", *(watched(other, f"{RESTORE} {' '.join(part)}") for part in (some[:20], some[20:100])))
-    empty(other)
-    through_kills(other, RESTORE)
-    found = sorted((one["name"], one["status"], one["tags"]) for one in quiet(other))
-    assert found == sorted((name, "ACTIVE", [f"restored-from:{old}"]) for old, name in servers.items())

@@ -21,7 +21,10 @@ PLAN = f"restore --from {HOME} --dry-run"
 def plan():
     """Periodic tasks would undo the edits of Nova's database."""
     quiet = {"update_resources_interval": -1, "report_interval": 3000}
-    return Plan(nova={"DEFAULT": {"compute_driver": "fake.FakeDriver", "reclaim_instance_interval": 86400, **quiet}})
+    return Plan(
+        volumes=True,
+        nova={"DEFAULT": {"compute_driver": "fake.FakeDriver", "reclaim_instance_interval": 86400, **quiet}},
+    )
 
 
 @pytest.fixture
@@ -44,7 +47,7 @@ def backups_of(operator, server):
 
 def test_a_dry_run_changes_nothing_and_a_night_in_a_partition_reports_every_server(cloud, home):
     bob, night = User(cloud, HOME, "bob"), "backup --project shop --keep-daily 1 --exclude named --exclude-tag large"
-    volume = cloud.cinders[HOME].add_volume(cloud.base / "guest.raw")
+    volume = bob.add_volume(IMAGE)
     root = {"uuid": volume, "source_type": "volume", "destination_type": "volume", "boot_index": 0}
     states = {
         (web := built(bob, "web")): "safe",

@@ -4,8 +4,6 @@ import json
 import shlex
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ed25519
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ops.cloud import guest
 from ops.cloud.cloud import HOME, OTHER, SPARE, Plan
@@ -15,6 +13,7 @@ from ops.cloud.user import User, until
 from tests.harness.guide import blocks_of
 from tests.nova.conftest import NEEDS, TIMEOUT_S
 from tests.nova.operators import Operator, act, create, delete, settled
+from tests.nova.projects import Tenant
 from zonegw.servers.cloud import seconds_of
 from zonegw.servers.description import description_in
 
@@ -28,7 +27,7 @@ BOOTED = "--expect 'wrote record'"
 
 @pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
 def plan(request):
-    return Plan(request.param, spare=True)
+    return Plan(request.param, spare=True, volumes=True)
 
 
 def console(user, server_id):
@@ -47,14 +46,13 @@ def stored_bytes(cloud, zone):
 
 def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_again(cloud, tmp_path):
     home, other = Operator(cloud, HOME), Operator(cloud, OTHER)
-    alice, bob = User(cloud, HOME), User(cloud, HOME, "bob")
-    neutron = cloud.neutrons[HOME]
-    private = neutron.add_network(home.project("alice"), "private", "192.168.1.0/24")
-    provider = neutron.add_network(home.keystone.project_id, "fra-provider", "192.168.8.0/24", shared=True)
-    neutron.add_group(home.project("alice"), "www")
+    alice, bob = Tenant(cloud, HOME), User(cloud, HOME, "bob")
+    private = alice.network("private", "192.168.1.0/24")
+    provider = alice.admin.network("fra-provider", "192.168.8.0/24", shared=True)
+    alice.group("www")
     home.add_flavor("m1.small", 96, "bob")
-    alice.ask(f"{alice.nova.url}/os-keypairs", {"keypair": {"name": "laptop", "public_key": public_key()}})
-    volume = cloud.cinders[HOME].add_volume(cloud.base / "guest.raw")
+    alice.key_pair("laptop")
+    volume = bob.add_volume(IMAGE)
     disk = {"uuid": volume, "source_type": "volume", "destination_type": "volume"}
     own = {"uuid": alice.image(IMAGE)["id"], "source_type": "image", "destination_type": "local", "boot_index": 0}
     ids = {
@@ -66,7 +64,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
         ODD_NAME: create(bob, ODD_NAME, flavor="m1.small", block_device_mapping_v2=[own, disk]),
         "gone": create(bob, "gone"),
     }  # fmt: skip
-    root = disk | {"uuid": cloud.cinders[HOME].add_volume(cloud.base / "guest.raw"), "boot_index": 0}
+    root = disk | {"uuid": bob.add_volume(IMAGE), "boot_index": 0}
     settled(bob, create(bob, "on-volume", imageRef="", block_device_mapping_v2=[root]))
     for server_id in ids.values():
         settled(home, server_id)
@@ -102,7 +100,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     assert "is alive" in other.zonegw_server(f"restore --from {HOME}", 1)
     drilled = other.outcomes(f"restore --from {HOME} --drill {BOOTED} web")
     assert drilled["web"]["result"] == "passed"
-    assert "a restore would miss: network 'private'" in drilled["web"]["notes"]
+    assert "a restore would miss: network 'private' (192.168.1.0/24)" in drilled["web"]["notes"]
     assert not other.all_servers()
     assert (cloud.reported(ids["web"])["name"], cloud.reported(ids["web"])["drill"]["passed"]) == ("web", True)
     assert cloud.reported(ids[ODD_NAME])["name"] == ODD_NAME
@@ -112,14 +110,16 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
 
     # The plan names all that is missing.
     plan = other.outcomes(f"restore --from {HOME} --dry-run", 1)
-    assert plan["web"]["reason"] == "missing: network 'private'; shared network 'fra-provider'"
+    assert plan["web"]["reason"] == (
+        "missing: network 'private' (192.168.1.0/24); security group 'www'; shared network 'fra-provider'"
+    )
     assert plan[ODD_NAME]["reason"] == "missing: flavor 'm1.small' (1 vCPU, 96 MiB, 1 GiB)"
     assert (plan["stopped"]["result"], plan["gone"]["result"]) == ("ready", "left out")
     assert not other.all_servers()
-    neutron = cloud.neutrons[OTHER]
-    neutron.add_network(other.project("alice"), "private", "192.168.1.0/24")
-    neutron.add_network(other.keystone.project_id, "ams-provider", "192.168.9.0/24", shared=True)
-    neutron.add_group(other.project("alice"), "www")
+    abroad, pool = Tenant(cloud, OTHER), {"allocation_pools": [{"start": "192.168.9.10", "end": "192.168.9.10"}]}
+    abroad.network("private", "192.168.1.0/24")
+    abroad.admin.network("ams-provider", "192.168.9.0/24", subnet=pool, shared=True)
+    abroad.group("www")
     other.add_flavor("general.small", 96, "bob")
     (example,) = (block.text for block in blocks_of("recovery.md") if block.language == "toml")
     (names := tmp_path / "fra.toml").write_text(example)
@@ -169,9 +169,3 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     snapshot = User(cloud, OTHER).back_up("web", "by-hand")
     assert snapshot["server_described"] == inherited["server_described"]
     assert description_in(snapshot, seconds_of(snapshot["created_at"])) is None
-
-
-def public_key():
-    return (
-        ed25519.Ed25519PrivateKey.generate().public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
-    )

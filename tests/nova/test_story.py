@@ -15,6 +15,8 @@ def test_a_guest_outlives_outages_and_its_zone_with_its_data(tmp_path):
     assert command.output.count("1 server: 1 safe") == 2
     assert "2 servers: 2 safe" in command.output
     assert "servers in ams: 2 restored" in command.output
+    assert command.output.count("group https, open ports [443]") == 2
+    assert re.search("The volume .* is available", command.output)
     first, last = re.findall(r"console of web says: disk (\d+): booted at record (\d+)", command.output)
     assert first[0] == last[0]
     assert 0 == int(first[1]) < int(last[1])

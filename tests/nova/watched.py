@@ -3,6 +3,7 @@
     python -m tests.nova.watched POINT ARGUMENT...
 
 Each such request has three points: before it, while the service works on it, and after its answer. Point 0 never comes.
+With POINT:FILE, only the requests count that no earlier run has noted in FILE, so repetitions reach each in turn.
 """
 
 import http.client
@@ -13,12 +14,17 @@ import sys
 import tracemalloc
 from collections import Counter
 from itertools import count
+from pathlib import Path
+
+import requests
 
 import zonegw.servers.nightly
 import zonegw.servers.restoring  # noqa: F401
 from zonegw.cli.main import main
 
-_kill_at, _writes, _requests = int(sys.argv[1]), count(), Counter()
+_point, _, _file = sys.argv[1].partition(":")
+_send, _is_known = requests.Session.send, [False]
+_kill_at, _writes, _requests = int(_point), count(), Counter()
 _request, _getresponse = http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse
 
 
@@ -27,9 +33,18 @@ def _reach(point):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
+def send(self, request, **options):
+    if _file and request.method != "GET" and "/auth/tokens" not in request.url:
+        with Path(_file).open("a+") as file:
+            file.seek(0)
+            _is_known[0] = (line := f"{request.method} {request.url} {request.body}\n") in list(file)
+            file.write(line)
+    return _send(self, request, **options)
+
+
 def putrequest(self, method, url, *more, **options):
     _requests[method] += 1
-    self.point = -3 if method == "GET" or "/auth/tokens" in url else 3 * next(_writes)
+    self.point = -3 if method == "GET" or "/auth/tokens" in url or _is_known[0] else 3 * next(_writes)
     _reach(self.point + 1)
     return _request(self, method, url, *more, **options)
 
@@ -42,6 +57,7 @@ def getresponse(self):
 
 
 http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse = putrequest, getresponse
+requests.Session.send = send
 if not _kill_at:
     tracemalloc.start()
 status = main(sys.argv[2:])

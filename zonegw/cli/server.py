@@ -6,7 +6,7 @@ import argparse
 import re
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
@@ -23,6 +23,8 @@ from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, worked_off
 
 if TYPE_CHECKING:
     from zonegw.servers.cloud import Cloud
+    from zonegw.servers.plan import Plan, Wanted
+    from zonegw.servers.preparing import Creation
 
 EXIT_SKIPPED = 5
 _DRILLED = 5
@@ -33,6 +35,8 @@ _EXAMPLES = """\
   zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
   zonegw server restore --os-cloud ams --from fra --dry-run
   zonegw server restore --os-cloud ams --from fra --map fra.toml
+  zonegw server restore --os-cloud ams --from fra --create-networks --floating-ips
+  zonegw server restore --os-cloud ams --from fra --networks-only
   zonegw server restore --os-cloud ams --from fra --at 2026-01-31T12:00Z web
   zonegw server restore --os-cloud ams --from fra --drill
 """
@@ -71,7 +75,14 @@ def add(commands: Commands) -> None:
     add("--at", type=_time, metavar="TIME", help=text)
     text = "also use copies that the report doesn't count: of deleted backups, or in the lost zone's storage"
     add("--any-copy", action="store_true", help=text)
-    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks and security groups")
+    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks and groups")
+    text = "create the networks, subnets, routers, security groups and server groups that this zone lacks"
+    add("--create-networks", action="store_true", help=text)
+    text = "as --create-networks, but start no server; this also works while the other zone is alive"
+    add("--networks-only", action="store_true", help=text)
+    add("--floating-ips", action="store_true", help="assign a floating IP for each old one, and list both")
+    text = "restore the chosen servers even if their networks or security groups here allow more than before"
+    add("--accept-exposure", action="store_true", help=text)
     add("--flavor", metavar="NAME", help="for servers that no backup describes; default: the smallest that fits")
     add("--network", metavar="NAME", help="for servers that no backup describes; default: none")
     text = "its backups of other projects' servers count for those; may be repeated. The login's project always does"
@@ -201,6 +212,8 @@ def _restore(arguments: argparse.Namespace) -> int:
 
     if not arguments.drill and (arguments.count or arguments.expect):
         raise ConfigError("--count and --expect are for a drill: add --drill")
+    if arguments.drill and (arguments.create_networks or arguments.networks_only or arguments.floating_ips):
+        raise ConfigError("a drill's servers have no network: leave out --drill, or the options for networks")
     with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
         names = read_map(arguments.map) if arguments.map else Map()
     cloud = _cloud(arguments)
@@ -209,10 +222,12 @@ def _restore(arguments: argparse.Namespace) -> int:
         at_s=arguments.at, names=names, flavor=arguments.flavor, network=arguments.network,
         admin_projects=list(map(cloud.project_named, arguments.admin_project)), is_drill=arguments.drill,
         availability_zone=arguments.availability_zone, any_copy=arguments.any_copy,
+        create_networks=arguments.create_networks or arguments.networks_only, floating_ips=arguments.floating_ips,
+        accept_exposure=arguments.accept_exposure,
     )  # fmt: skip
     plan = Plan(cloud, wanted)
     remarks = plan.remarks
-    if not (arguments.drill or arguments.force) and plan.is_alive(wanted.zone):
+    if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(wanted.zone):
         if wanted.zone == cloud.zone:
             remarks.append(f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force")
         else:
@@ -223,8 +238,9 @@ def _restore(arguments: argparse.Namespace) -> int:
             raise RuntimeError(f"nothing was restored: {remarks[-1]}")
     builder = Builder(cloud, arguments.timeout or (1800 if arguments.drill else 7200), arguments.availability_zone)
     work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
+    plan, creations = _prepared(arguments, cloud, wanted, plan)
     outcomes = plan.outcomes
-    if arguments.dry_run:
+    if arguments.dry_run or arguments.networks_only:
         for outcome in outcomes:
             if outcome.result == READY and outcome.reason:  # a real run leaves quotas to Nova
                 outcome.result = FAILED
@@ -237,13 +253,35 @@ def _restore(arguments: argparse.Namespace) -> int:
         if len(plan.items) > count:
             remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
     else:
-        work("servers", Restore(builder).jobs(plan.items))
+        work("servers", Restore(builder).jobs(plan.items + plan.existing))
+    remarks += _advice(wanted, outcomes)
     if incomplete := 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete):
         remarks.append(f"no backup holds the volumes or the vTPM state of {typed_values.counted(incomplete, 'server')}")
-    status = _report(arguments, cloud, outcomes, outcomes, remarks) or (EXIT_SKIPPED if incomplete else 0)
+    status = _report(arguments, cloud, outcomes, outcomes, remarks, creations) or (EXIT_SKIPPED if incomplete else 0)
     if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):
         raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
+
+
+def _prepared(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan) -> tuple[Plan, list[Creation]]:
+    """Create the networks if that is wanted. The servers then follow a new plan, of what really exists."""
+    from zonegw.servers.plan import Plan
+    from zonegw.servers.preparing import foreseen, prepare
+
+    if arguments.dry_run or not any(lacking.resources for _, lacking in plan.lacking.values()):
+        return plan, foreseen(cloud, plan)
+    print("creating the networks and groups", file=sys.stderr, flush=True)
+    creations = prepare(cloud, plan, partial(Plan, cloud, wanted), arguments.parallel)
+    return Plan(cloud, wanted, is_prepared=True), creations
+
+
+def _advice(wanted: Wanted, outcomes: Sequence[Outcome]) -> Iterator[str]:
+    failed = [outcome for outcome in outcomes if outcome.result == FAILED]
+    creatable = re.compile("[:;] (network|a subnet|security group|server group) '?")
+    if not wanted.create_networks and any(creatable.search(row.reason.partition("more exposed")[0]) for row in failed):
+        yield "--create-networks creates a project's missing networks and groups, if its backups hold them"
+    if not wanted.accept_exposure and any(outcome.exposures for outcome in failed):
+        yield "for a server that would be more exposed, remove the difference, or name it with --accept-exposure"
 
 
 def _work(
@@ -274,6 +312,7 @@ def _report(
     outcomes: list[Outcome],
     rows: list[Outcome],
     remarks: Sequence[str] = (),
+    creations: Sequence[Creation] = (),
 ) -> int:
     """Print the `rows` as a table, and the reasons and notes of all outcomes. Returns the exit status."""
     counts, is_dry = Counter(one.result for one in outcomes), getattr(arguments, "dry_run", False)
@@ -287,9 +326,12 @@ def _report(
         "ID": lambda one: one.server,
     }  # fmt: skip
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
-    table, lines = PlainTable(*columns), []
+    table, floating = PlainTable(*columns), PlainTable("name", "project", "old floating IP", "new floating IP")
+    lines = [": ".join(filter(None, (row.result, row.project, row.resource, row.reason))) for row in creations]
     for one in sorted(rows, key=lambda one: (one.project, one.name)):
         table.add_row(*(cell(one) or "" for cell in columns.values()))
+        for addresses in one.floating_ips:
+            floating.add_row(one.name, one.project, addresses["old"] or "", addresses["new"] or "not assigned")
     for one in sorted(outcomes, key=lambda one: (one.result == FAILED, one.project, one.name)):
         lines += [f"note: {_title(one)}: {note}" for note in one.notes]
         lines += [f"{one.result}: {_title(one)}: {one.reason}"] * bool(one.reason)
@@ -300,8 +342,10 @@ def _report(
     lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
     servers = list(map(asdict, outcomes))
     document = {"zone": cloud.zone, "servers": servers, "counts": counts, "remarks": remarks, "dry_run": is_dry}
-    show(arguments, document, *[table] * bool(rows), *map(printable, lines))
-    return 1 if counts[FAILED] else EXIT_SKIPPED if counts[SKIPPED] else 0
+    tables = [table] * bool(rows) + [floating] * any(row.floating_ips for row in rows)
+    show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *map(printable, lines))
+    has_failed = counts[FAILED] or any(row.result == FAILED for row in creations)
+    return 1 if has_failed else EXIT_SKIPPED if counts[SKIPPED] else 0
 
 
 def _decision(decision: Decision) -> str:

@@ -8,12 +8,17 @@ deleted       servers that Nova no longer lists, and the expiry of their backups
 rotation      which images are the command's own backups
 retention     which recovery points are kept, and why
 findings      what the run reports to the registry
+describing    gathers what a backup says of its server
+preparing     creates the networks of a plan
+key_pairs     gives a new server its key pair
 restoring     builds the servers of a plan; drills
 plan          which backup of which server, and what is missing
 offers        what each project may use in this zone
-matching      flavors, networks and security groups, by name or by the map
+matching      what a server gets in this zone, and how that differs
+networks      ports, networks, routers and groups
 backups       what the gateway lists
 description   a server in the properties of its backup
+details       its ports and its project's networks, in further properties
 cloud         Keystone, Nova, Neutron and the gateway, as the operator or as a project
 work          outcomes, threads and waiting
 """

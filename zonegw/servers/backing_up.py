@@ -6,14 +6,14 @@ The command has no state of its own. It sees from the images and from Nova's tas
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache
 
 from raftreg.service.recovery_points import DISK, RecoveryPoint, backup_claimed_by
 from raftreg.service.server_description import BUILT_FROM
 from raftreg.service.typed_values import counted
-from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, TASK, Cloud, Document, Refused
+from zonegw.servers.cloud import GATEWAY, NOVA, TASK, Cloud, Document, Refused
 from zonegw.servers.deleted import GONE
-from zonegw.servers.description import VOLUMES, describe, lacks_of, properties_of
+from zonegw.servers.describing import Describer
+from zonegw.servers.description import VOLUMES, lacks_of, properties_of
 from zonegw.servers.hosts import HOST, Hosts
 from zonegw.servers.retention import UNFINISHED, Point, Policy
 from zonegw.servers.rotation import OwnBackups, own_backups, to_delete
@@ -38,7 +38,7 @@ class ServerBackups:
     def __init__(self, cloud: Cloud, wanted: Wanted, deadline_s: float) -> None:
         self._cloud, self._wanted, self._kind, self._deadline_s = cloud, wanted, wanted.selection.kind, deadline_s
         self._since_s = cloud.now_s() - wanted.min_age_s
-        self._hosts, self._own_networks = Hosts(cloud), cache(self._networks_of)
+        self._hosts, self._describer = Hosts(cloud), Describer(cloud)
 
     def back_up(self, outcome: Outcome) -> None:
         """The job for one server. A dry run waits for nothing."""
@@ -82,7 +82,7 @@ class ServerBackups:
                     continue
                 raise ServerError(f"it is busy: {server[TASK] or server['status']}")
             try:
-                asked = self._ask(server, outcome, wanted.policy or own.default_policy())
+                asked = self._ask(server, outcome, own)
             except Refused as error:
                 # The request may have had its effect, or another one was faster. The next look shows that.
                 if failure or (error.is_definite and error.status not in (404, 409)):
@@ -113,23 +113,21 @@ class ServerBackups:
         root = server.get("OS-EXT-SRV-ATTR:root_device_name")
         return bool(root) and any(volume.get("device") == root for volume in attached)
 
-    def _ask(self, server: Document, outcome: Outcome, policy: Policy) -> str:
+    def _ask(self, server: Document, outcome: Outcome, own: OwnBackups) -> str:
         cloud, project = self._cloud, server["tenant_id"]
-        description = describe(server, outcome.project, self._own_networks(project) if server["addresses"] else set())
+        policy = self._wanted.policy or own.default_policy()
+        description, details = self._describer.describe(server, own.images.values(), outcome.notes)
         description.vtpm = "vtpm" in outcome.lacks
         if policy != Policy(policy.last):
             description.keep = policy.last, policy.daily, policy.weekly, policy.monthly
         token, now_s = cloud.token_in(project), cloud.now_s()
         name = f"{server['name'][:200]} {self._kind} {datetime.fromtimestamp(now_s, UTC):%Y-%m-%d %H:%M}"
-        metadata = properties_of(server["id"], server["name"], description, now_s)
+        metadata = properties_of(server["id"], server["name"], description, now_s) | details
         metadata |= {BUILT_FROM: server["image"]["id"], DISK: "1/1"}  # else the base image's values are inherited
         request = {"name": name, "backup_type": self._kind, "rotation": _NEVER_ROTATE, "metadata": metadata}
         return str(
             cloud.ask(NOVA, "POST", f"servers/{server['id']}/action", {"createBackup": request}, token)["image_id"]
         )
-
-    def _networks_of(self, project: str) -> set[str]:
-        return {one["name"] for one in self._cloud.each(NEUTRON, "v2.0/networks", "networks", project_id=project)}
 
     def _predict(self, outcome: Outcome, server: Document, own: OwnBackups) -> None:
         if problem := self._cloud.why_unusable(server["tenant_id"]):

@@ -9,6 +9,7 @@ import msgspec
 from raftreg.service import recovery_points, server_description
 from zonegw.servers.cloud import GATEWAY, Cloud
 from zonegw.servers.description import Description, description_in
+from zonegw.servers.details import Details, details_in
 from zonegw.servers.work import ServerError
 
 
@@ -25,6 +26,9 @@ class Backup(recovery_points.Backup, kw_only=True):
 
     def description(self) -> Description | None:
         return description_in(self.properties, self.created_s)
+
+    def details(self) -> Details | None:
+        return details_in(self.properties, self.description())
 
     def server_deleted_s(self) -> float | None:
         """When the backup's server was deleted, if `zonegw server backup` has noted that."""
@@ -51,7 +55,11 @@ class Series:
 
     def has_nova_id(self) -> bool:
         """Tenants can write any `instance_uuid`, and it goes into paths, queries and tags."""
-        return re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", self.server) is not None
+        return is_nova_id(self.server)
+
+
+def is_nova_id(text: str) -> bool:
+    return re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", text) is not None
 
 
 def listed(cloud: Cloud, zone: str) -> Iterator[Backup]:

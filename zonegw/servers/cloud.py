@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import cached_property
 from typing import Any
 
 import requests
@@ -32,6 +33,8 @@ KEYSTONE, NOVA, NEUTRON, GATEWAY = "Keystone", "Nova", "Neutron", "the gateway"
 TASK = "OS-EXT-STS:task_state"
 # Rocky's, which lists flavors with their extra specs.
 _NOVA_VERSION = "2.61"
+# They add: full host names, more characters in the names of keys, host names, reasons of locks, rules of groups.
+_LATER_NOVA_VERSIONS = ("2.94", "2.92", "2.90", "2.73", "2.64")
 _TYPES = {NOVA: "compute", NEUTRON: "network", GATEWAY: "image"}
 _REPEATED: dict[str, Any] = {
     "connect_retries": 3, "status_code_retries": 3, "retriable_status_codes": [429, 500, 502, 503, 504],
@@ -155,6 +158,30 @@ class Cloud:
             if not (has_next and page[key]):
                 return
             marker = {"marker": page[key][-1]["id"]}
+
+    def in_neutron(self, collection: str, **query: Any) -> list[Document]:
+        """A whole list. A Neutron without routers or security groups has none."""
+        try:
+            return list(self.each(NEUTRON, f"v2.0/{collection}", collection.replace("-", "_"), **query))
+        except Refused as error:
+            if error.status != 404 or self.find(NEUTRON, f"v2.0/{collection}", limit=1) or collection == "ports":
+                raise
+            return []
+
+    @cached_property
+    def nova_version(self) -> str:
+        """The highest microversion that Nova has, and that a restore can use."""
+        for version in _LATER_NOVA_VERSIONS:
+            try:
+                self.ask(NOVA, "GET", "flavors", limit=1, version=version)
+                return version
+            except Refused as error:
+                if error.status != 406:
+                    raise
+        return _NOVA_VERSION
+
+    def has_nova(self, version: str) -> bool:
+        return int(self.nova_version[2:]) >= int(version[2:])
 
     def servers(self, **query: Any) -> Iterator[Document]:
         """Servers of all projects."""

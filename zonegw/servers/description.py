@@ -20,7 +20,7 @@ RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw
 """Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""
 VOLUMES = "os-extended-volumes:volumes_attached"
 
-_PIECE_CHARS = 255
+PIECE_CHARS = 255
 # Cloudbase-init, for one, reads the administrator's password from the metadata.
 _SECRET = re.compile(r"(?i)pass|pwd|secret|token|credential|(private|api|access).?key|user.?data")
 
@@ -48,7 +48,8 @@ class Network(msgspec.Struct, array_like=True, frozen=True):
 
 class Description(msgspec.Struct, omit_defaults=True):
     """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret.
-    `keep` has the retention policy of the run, if that keeps days, weeks or months."""
+    `keep` has the retention policy of the run, if that keeps days, weeks or months. `details` has the format of the
+    details and the number of their pieces. `ancestors` are the IDs of the servers from which this one was restored."""
 
     flavor: Flavor
     project: str = ""
@@ -64,6 +65,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     config_drive: bool = False
     left_out: list[str] = []
     keep: tuple[int, int, int, int] | None = None
+    details: tuple[int, int] | None = None
+    ancestors: list[str] = []
 
     def has_data_elsewhere(self) -> bool:
         """Whether the server had volumes or vTPM state, which a restore does not give back."""
@@ -110,20 +113,21 @@ def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str
         stopped=server["status"] in ("SHUTOFF", "SUSPENDED", "PAUSED"),
         config_drive=bool(server.get("config_drive")),
         left_out=[f"metadata {key}" for key in secrets],
+        ancestors=[tag.removeprefix(RESTORED_FROM) for tag in server["tags"] if tag.startswith(RESTORED_FROM)],
     )
 
 
 def properties_of(server_id: str, name: str, description: Description, now_s: float) -> dict[str, str]:
     """The properties for a backup that is made now. What does not fit is named in `left_out`."""
     fields = msgspec.to_builtins(description)
-    for field in ("left_out", "metadata", "tags", "floating", "volumes", "networks", "groups", None):
+    for field in ("left_out", "metadata", "tags", "floating", "volumes", "networks", "groups", "ancestors", None):
         text = json.dumps(fields, separators=(",", ":"))
-        if len(text) <= PIECES_MAX * _PIECE_CHARS:
+        if len(text) <= PIECES_MAX * PIECE_CHARS:
             break
         if fields.pop(field, None):
             fields["left_out"] = [*fields.get("left_out", ()), "some metadata" if field == "left_out" else field]
-    starts = range(0, min(len(text), PIECES_MAX * _PIECE_CHARS), _PIECE_CHARS)
-    pieces = {f"server_{number}": text[start : start + _PIECE_CHARS] for number, start in enumerate(starts)}
+    starts = range(0, min(len(text), PIECES_MAX * PIECE_CHARS), PIECE_CHARS)
+    pieces = {f"server_{number}": text[start : start + PIECE_CHARS] for number, start in enumerate(starts)}
     return {NAME: name[:NAME_CHARS_MAX], DESCRIBED: server_description.described(server_id, now_s), **pieces}
 
 

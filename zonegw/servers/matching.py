@@ -1,13 +1,13 @@
-"""Finds the flavor, networks and security groups of a description among those that its project may use in this zone.
+"""Decides what a server gets among all that its project may use in this zone, and how that differs from what it had.
 
 A name matches exactly one thing, or is reported as missing. The operator's map replaces names.
 """
 
 import math
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from raftreg.service import mistakes, settings, typed_files
@@ -15,18 +15,32 @@ from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import Backup
 from zonegw.servers.cloud import Document
-from zonegw.servers.description import Description, Flavor, Network
+from zonegw.servers.description import Description, Flavor
+from zonegw.servers.description import Network as OldNetwork
+from zonegw.servers.details import Details, KeyPair, assumed
+from zonegw.servers.networks.comparison import Comparison
+from zonegw.servers.networks.ports import PortPlanner, Wiring, plan_floating_ips
+from zonegw.servers.networks.topology import FloatingIp, Group, Network, Port, Resource, ServerGroup, Topology
+from zonegw.servers.networks.twins import Twins
 
 _GIB = 1 << 30
+_HOSTNAMES = {"2.90": r"[a-zA-Z0-9][a-zA-Z0-9-]{0,61}[a-zA-Z0-9]", "2.94": r"[a-zA-Z0-9._-]{1,255}"}
+_NO_DETAILS = (
+    "its backup lacks MAC addresses, port settings, firewall rules, routers, key pair, server group, lock and host name"
+)
 
 
 @dataclass(frozen=True)
 class Map:
-    """Names in the lost zone, each with a name or ID in this one. "" leaves a network or a group out."""
+    """Names or IDs in the lost zone, each with a name or ID in this one. "" leaves a network or a group out."""
 
     flavors: dict[str, str] = field(default_factory=dict)
     networks: dict[str, str] = field(default_factory=dict)
     security_groups: dict[str, str] = field(default_factory=dict)
+    server_groups: dict[str, str] = field(default_factory=dict)
+
+    def by_kind(self) -> dict[type[Resource], dict[str, str]]:
+        return {Network: self.networks, Group: self.security_groups, ServerGroup: self.server_groups}
 
 
 def read_map(file: Path) -> Map:
@@ -60,49 +74,97 @@ def _pairs(table: str, names: Document, before: str = "") -> Iterable[tuple[str,
 
 @dataclass
 class Offer:
-    """What one project may use, as Nova and Neutron list it. `others` are further networks, which only the map can
-    choose. `ranges` has the subnets of its own networks, `taken` their addresses in use with the server of each."""
+    """What one project may use. `hosts` counts the compute hosts that work. `key_pairs` are the operator's own."""
 
     flavors: list[Document]
-    own: list[Document] = field(default_factory=list)
-    shared: list[Document] = field(default_factory=list)
-    others: list[Document] = field(default_factory=list)
-    groups: list[Document] = field(default_factory=list)
-    ranges: dict[str, list[str]] = field(default_factory=dict)
-    taken: dict[tuple[str, str], str] = field(default_factory=dict)
+    topology: Topology
+    hosts: int
+    key_pairs: dict[str, KeyPair]
+    has_nova: Callable[[str], bool]
+    shows_allocation: bool = False
 
 
 @dataclass
 class Match:
-    """What to ask Nova for. `networks` are as in its request; `labels` name them for people."""
+    """What to ask Neutron and Nova for. `labels` name the ports for people."""
 
+    target: Topology = field(default_factory=Topology)
     flavor: Document | None = None
-    networks: list[Document] = field(default_factory=list)
+    wiring: Wiring = field(default_factory=Wiring)
     labels: list[str] = field(default_factory=list)
-    groups: list[str] = field(default_factory=list)
+    server_group: str | None = None
+    hostname: str | None = None
+    key_pair: KeyPair | None = None
     missing: list[str] = field(default_factory=list)
+    exposures: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
 
 class Matcher:
-    """Matches the servers of one project, and gives no address to two of them."""
+    """Matches the servers of one project, which had the `addresses`. `providers` are the administrators' projects.
 
-    def __init__(self, offer: Offer, names: Map) -> None:
-        self._offer, self._map = offer, names
+    The methods' `server` is the ID of the new server, if it exists.
+    """
 
-    def described(self, backup: Backup, description: Description, server: str) -> Match:
-        """`server` is the ID of the new server if it exists, and else any that no other has."""
-        match = Match()
-        self._flavor(match, backup, description.flavor)
-        for network in description.networks:
-            self._network(match, network, server)
-        if match.networks:
-            self._groups(match, description.groups)
+    def __init__(self, offer: Offer, names: Map, providers: Collection[str], addresses: Iterable[str]) -> None:
+        self._offer, self._map, self._providers = offer, names, providers
+        self._ports, self._joining = (
+            PortPlanner(offer.topology, addresses, shows_allocation=offer.shows_allocation),
+            Counter[str](),
+        )
+
+    def detailed(
+        self, backup: Backup, flavor: Flavor, details: Details, server: str | None, *, floating: bool
+    ) -> Match:
+        match = Match(self._offer.topology, notes=list(details.remarks))
+        self._flavor(match, backup, flavor)
+        specs = (match.flavor or {}).get("extra_specs", details.extra_specs)
+        for verb, first, second in (("lacks", details.extra_specs, specs), ("adds", specs, details.extra_specs)):
+            if differing := sorted(f"{key}={value}" for key, value in first.items() - second.items()):
+                match.notes.append(f"its flavor {verb} the extra specs {listed(differing)}")
+        twins = self._wire(match, details, self._map, server)
+        for old, new in match.wiring.ports:
+            comparison = Comparison(old, new, twins)
+            match.exposures += comparison.exposures()
+            match.notes += () if match.wiring.missing else comparison.losses()
+        if floating:
+            plan_floating_ips(match.wiring, twins)
+        given = {old.floating_ip_address for old, _ in match.wiring.floating}
+        given |= {kept.floating_ip_address for _, new in match.wiring.ports for kept in match.target.floating_ips(new)}
+        if lost := sorted({old.floating_ip_address for old in twins.source.all(FloatingIp)} - given):
+            match.notes.append(
+                f"it gets no floating IP{' without --floating-ips' * (not floating)}; it had {listed(lost)}"
+            )
+        if details.server_group and (group := match.wiring.twin(twins, ServerGroup, details.server_group)):
+            self._join(match, twins.source.table(ServerGroup)[details.server_group], group, server)
+        self._names(match, details)
+        match.missing += match.wiring.missing
         return match
 
-    def undescribed(self, backup: Backup, flavor: str | None, network: str | None) -> Match:
+    def described(self, backup: Backup, description: Description, server: str | None) -> Match:
+        """For a backup without details."""
+        match = Match(self._offer.topology, notes=[_NO_DETAILS])
+        self._flavor(match, backup, description.flavor)
+        self._wire(match, assumed(description, backup.server), self._map, server)
+        match.missing += match.wiring.missing
+        secured = [new.port_security_enabled for _, new in match.wiring.ports]
+        if description.details:
+            match.exposures.append(
+                "its firewall can't be compared: its details are too large, edited or of a later release"
+            )
+        if description.groups and secured and not any(secured):
+            match.exposures.append("it had security groups, and none of its networks has port security")
+        elif description.groups and len(secured) > 1:
+            match.notes.append("each of its interfaces with port security gets all of its security groups")
+        elif not description.groups and any(secured):
+            match.notes.append("it has no security group, so it gets `default` where ports have security")
+        if description.floating:
+            match.notes.append(f"it gets no floating IP; it had {listed(description.floating)}")
+        return match
+
+    def undescribed(self, backup: Backup, flavor: str | None, network: str | None, server: str | None) -> Match:
         """For a backup without a description: the flavor and the network that the operator has named, if any."""
-        match, offer = Match(), self._offer
+        match, offer = Match(self._offer.topology), self._offer
         if flavor is not None:
             match.flavor = _one(match, "flavor", flavor, offer.flavors, by_id=True)
             self._check_fit(match, backup)
@@ -111,8 +173,10 @@ class Matcher:
             match.flavor = min(fitting, key=lambda one: (bool(one.get("extra_specs")), *_sizes(one)[::-1], one["id"]))
         else:
             match.missing.append(f"a flavor with {_needs(backup)}")
-        if network is not None and (found := _one(match, "network", network, offer.own + offer.shared, by_id=True)):
-            match.networks, match.labels = [{"uuid": found["id"]}], [found["name"]]
+        if network:
+            wish = Description(Flavor("", 0, 0, 0), networks=[OldNetwork(network, True, [])])
+            self._wire(match, assumed(wish, backup.server), Map(networks={network: network}), server)
+            match.missing += match.wiring.missing
         how = "that of --flavor" if flavor else "the smallest that fits"
         where = "--network" if network else "no network"
         match.notes.append(f"no backup describes it: its name is made up, its flavor is {how}, and it has {where}")
@@ -134,42 +198,40 @@ class Matcher:
             match.missing.append(f"a flavor with {_needs(backup)}, which {match.flavor['name']!r} lacks")
             match.flavor = None
 
-    def _network(self, match: Match, old: Network, server: str) -> None:
-        offer, is_mapped = self._offer, old.name in self._map.networks
-        if is_mapped and not self._map.networks[old.name]:
-            return
-        # A server of a private network must not come up in a shared one that has the same name.
-        among = offer.own + offer.shared if is_mapped else offer.own if old.is_own else offer.shared
-        name = self._map.networks.get(old.name, old.name)
-        among = [one for one in offer.others if is_mapped and one["id"] == name] or among
-        kind = "network" if is_mapped or old.is_own else "shared network"
-        if (network := _one(match, kind, name, among, by_id=is_mapped)) is None:
-            return
-        kept = next((one for one in old.addresses if self._takes(network["id"], one, server)), None)
-        match.networks.append({"uuid": network["id"]} | ({"fixed_ip": kept} if kept else {}))
-        match.labels.append(f"{network['name']}={kept}" if kept else network["name"])
-        if others := [one for one in old.addresses if one != kept]:
-            match.notes.append(f"it can't ask for {listed(others)} in {network['name']!r}")
+    def _wire(self, match: Match, details: Details, names: Map, server: str | None) -> Twins:
+        twins = Twins(details.topology(), match.target, names.by_kind(), self._providers)
+        match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server)
+        for old, new in match.wiring.ports:
+            name = match.target.table(Network)[new.network_id].name
+            known = " ".join(address for address in new.addresses if "/" not in address)
+            match.labels.append(f"{name}={known}" if known else name)
+            if lost := [address for address in old.addresses if address not in new.addresses]:
+                match.notes.append(f"it does not keep the address {listed(lost)} in {name!r}")
+        needed = [reference for key in details.ports for reference in twins.source.table(Port)[key].references()]
+        needed += [(ServerGroup, details.server_group)] if details.server_group else []
+        for kind, key in needed:
+            if twins.mapped(resource := twins.source.table(kind)[key]) == "":
+                match.notes.append(f"the map leaves out its {resource.title}")
+        return twins
 
-    def _takes(self, network: str, address: str, server: str) -> bool:
-        """Reserve the address, if the project may choose it and it is free."""
-        with suppress(ValueError):
-            if any(ip_address(address) in ip_network(one) for one in self._offer.ranges.get(network, ())):
-                return self._offer.taken.setdefault((network, address), server) == server
-        return False
+    def _join(self, match: Match, old: ServerGroup, group: ServerGroup, server: str | None) -> None:
+        match.server_group = group.id
+        self._joining[group.id] += server not in group.members
+        if (old.policy, old.rules) != (group.policy, group.rules):
+            match.notes.append(f"its {group.title} has another policy or other rules than before")
+        places = self._offer.hosts * group.rules.get("max_server_per_host", 1)
+        if group.policy == "anti-affinity" and len(group.members) + self._joining[group.id] > places:
+            match.missing.append(f"a further compute host for {group.title}")
 
-    def _groups(self, match: Match, old: Sequence[str]) -> None:
-        mapped = self._map.security_groups
-        wanted = {mapped.get(name, name): name in mapped for name in old if mapped.get(name) != ""}
-        for name, is_mapped in wanted.items():
-            if name == "default":  # Neutron creates it when it is first needed
-                match.groups.append(name)
-            elif group := _one(match, "security group", name, self._offer.groups, by_id=is_mapped):
-                match.groups.append(group["id"])
-        if not wanted:
-            match.notes.append("it has no security group, so Nova gives it `default` where ports have security")
-        elif len(match.networks) > 1 and len(wanted) > 1:
-            match.notes.append("each of its interfaces gets all of its security groups")
+    def _names(self, match: Match, details: Details) -> None:
+        offer, hostname = self._offer, details.hostname or ""
+        if any(offer.has_nova(version) and re.fullmatch(form, hostname) for version, form in _HOSTNAMES.items()):
+            match.hostname = hostname
+        elif hostname:
+            match.notes.append(f"this Nova derives its host name from its name; it was {hostname!r}")
+        match.key_pair = pair = details.key_pair
+        if pair and offer.key_pairs.get(pair.name, pair) != pair:
+            match.notes.append(f"its key pair gets another name: this login has its own pair {pair.name!r}")
 
 
 def _one(match: Match, kind: str, name: str, among: Sequence[Document], *, by_id: bool) -> Document | None:

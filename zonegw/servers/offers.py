@@ -4,37 +4,54 @@ from collections import Counter
 from functools import cached_property
 
 from zonegw.servers.cloud import NEUTRON, NOVA, Cloud, Document
+from zonegw.servers.details import KeyPair
+from zonegw.servers.key_pairs import KeyPairs
 from zonegw.servers.matching import Offer
+from zonegw.servers.networks.inventory import Inventory
 
-_QUOTAS = {"instances": "Instances", "cores": "Cores", "ram": "RAM"}
+_QUOTAS = {"instances": "Instances", "cores": "Cores", "ram": "RAM", "server_groups": "ServerGroups"}
+_LIMITS = {"ram": "maxTotalRAMSize", "server_groups": "maxServerGroups"}
 
 
 class Offers:
     """What is common to all projects is read once. Methods raise ServerError."""
 
     def __init__(self, cloud: Cloud) -> None:
-        self._cloud = cloud
+        self._cloud, self._inventory = cloud, Inventory(cloud)
 
-    def of(self, project: str, *, with_networks: bool) -> Offer:
-        offer = Offer([flavor for flavor, users in self._flavors if users is None or project in users])
-        if not with_networks:
-            return offer
-        for network in self._networks:
-            is_own = network["project_id"] == project
-            (offer.own if is_own else offer.shared if network["shared"] else offer.others).append(network)
-        offer.groups = self._listed("security-groups", project_id=project, fields=["id", "name"])
-        # Neutron lets only the owner of a network choose addresses.
-        for own in offer.own:
-            offer.ranges[own["id"]] = [one["cidr"] for one in self._listed("subnets", network_id=own["id"])]
-            for port in self._listed("ports", network_id=own["id"], fields=["id", "device_id", "fixed_ips"]):
-                offer.taken |= {(own["id"], one["ip_address"]): port["device_id"] for one in port["fixed_ips"]}
-        return offer
+    def of(self, project: str) -> Offer:
+        flavors = [flavor for flavor, users in self._flavors if users is None or project in users]
+        return Offer(
+            flavors,
+            self._inventory.of(project),
+            self._hosts,
+            self._key_pairs,
+            self._cloud.has_nova,
+            self._shows_allocation,
+        )
 
-    def room(self, project: str) -> Counter[str]:
-        """What the project's quotas in Nova have left. Those without a limit are not in it."""
+    def room(self, project: str) -> Counter[tuple[str, str]]:
+        """What the project's quotas have left, by service and name. Those without a limit are not in it."""
         limits = self._cloud.ask(NOVA, "GET", "limits", tenant_id=project)["limits"]["absolute"]
-        most = {name: limits[f"maxTotal{word}{'Size' if name == 'ram' else ''}"] for name, word in _QUOTAS.items()}
-        return Counter({name: most[name] - limits[f"total{_QUOTAS[name]}Used"] for name in most if most[name] >= 0})
+        most = {name: limits[_LIMITS.get(name, f"maxTotal{word}")] for name, word in _QUOTAS.items()}
+        left = {(NOVA, name): most[name] - limits[f"total{_QUOTAS[name]}Used"] for name in most if most[name] >= 0}
+        quotas = (self._cloud.find(NEUTRON, f"v2.0/quotas/{project}/details") or {}).get("quota", {})
+        return Counter(
+            left | {(NEUTRON, name): row["limit"] - row["used"] for name, row in quotas.items() if row["limit"] >= 0}
+        )
+
+    @cached_property
+    def _shows_allocation(self) -> bool:
+        return self._cloud.find(NEUTRON, "v2.0/extensions/ip_allocation") is not None
+
+    @cached_property
+    def _hosts(self) -> int:
+        services = self._cloud.ask(NOVA, "GET", "os-services", binary="nova-compute")["services"]
+        return sum((service["status"], service["state"]) == ("enabled", "up") for service in services)
+
+    @cached_property
+    def _key_pairs(self) -> dict[str, KeyPair]:
+        return KeyPairs(self._cloud).permanent()
 
     @cached_property
     def _flavors(self) -> list[tuple[Document, set[str] | None]]:
@@ -47,10 +64,3 @@ class Offers:
             return None
         access = self._cloud.ask(NOVA, "GET", f"flavors/{flavor['id']}/os-flavor-access")["flavor_access"]
         return {one["tenant_id"] for one in access}
-
-    @cached_property
-    def _networks(self) -> list[Document]:
-        return self._listed("networks", fields=["id", "name", "project_id", "shared"])
-
-    def _listed(self, kind: str, **query: object) -> list[Document]:
-        return list(self._cloud.each(NEUTRON, f"v2.0/{kind}", kind.replace("-", "_"), **query))

@@ -17,14 +17,22 @@ from raftreg.service.recovery_points import RecoveryPoint
 from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
-from zonegw.servers.backups import Backup, Series
-from zonegw.servers.cloud import GATEWAY, NOVA, Cloud
+from zonegw.servers.backups import Backup, Series, is_nova_id
+from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, Cloud
 from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
+from zonegw.servers.details import Details
 from zonegw.servers.matching import Map, Match, Matcher
+from zonegw.servers.networks.creating import NOUNS
+from zonegw.servers.networks.inventory import FUTURE_DEFAULT
+from zonegw.servers.networks.lacking import NEW, Lacking, supply
+from zonegw.servers.networks.topology import FloatingIp, Group, Network, Resource, ServerGroup, Topology
+from zonegw.servers.networks.twins import Twins
 from zonegw.servers.offers import Offers
 from zonegw.servers.work import FAILED, SKIPPED, Outcome, ServerError
 
 READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
+# Each takes one of a server's 50 tags.
+_ANCESTORS_MAX = 8
 
 
 @dataclass(frozen=True)
@@ -42,6 +50,9 @@ class Wanted:
     availability_zone: str | None = None
     is_drill: bool = False
     any_copy: bool = False
+    create_networks: bool = False
+    floating_ips: bool = False
+    accept_exposure: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,6 +76,12 @@ class Item:
     outcome: Outcome
     match: Match = field(default_factory=Match)
     earlier: Existing | None = None
+    details: Details | None = None
+
+    @property
+    def ancestors(self) -> list[str]:
+        """The IDs of the servers from which the lost one was itself restored."""
+        return list(filter(is_nova_id, self.description.ancestors if self.description else ()))[:_ANCESTORS_MAX]
 
 
 def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outcome: Outcome) -> Item | None:
@@ -107,7 +124,7 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     if source is not backup:
         outcome.notes.append(f"its name, flavor and networks come from its backup of {_moment(source.created_s)}")
     outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"
-    return Item(series, backup, description, outcome)
+    return Item(series, backup, description, outcome, details=source.details())
 
 
 def _recovery_point(
@@ -176,15 +193,15 @@ def _moment(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def losses(description: Description) -> Iterable[str]:
+def losses(description: Description, details: Details | None) -> Iterable[str]:
     """What the server had, and does not get back."""
     yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
     if description.vtpm:
         yield "its vTPM state is lost: a disk that is sealed to the TPM stays locked"
     if description.flavor.ephemeral:
         yield "its ephemeral disk is lost: no backup holds it"
-    if description.floating:
-        yield f"it gets no floating address; it had {listed(description.floating)}"
+    if description.key and not (details and details.key_pair):
+        yield f"it gets no key pair: its backup lacks the public key of {description.key!r}"
     if description.left_out:
         yield f"its description lacks {listed(description.left_out)}"
 
@@ -200,6 +217,9 @@ def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
             names["flavors"].add(one.flavor.name)
             names["networks"].update(network.name for network in one.networks)
             names["security_groups"].update(one.groups)
+        for details in filter(None, map(Backup.details, series.backups if wanted.names != Map() else ())):
+            for resource in details.resources:
+                names.get(f"{resource.kind}s".replace(" ", "_"), set()).update((resource.name, resource.id))
     for table, mapped in asdict(wanted.names).items():
         for name in sorted(mapped.keys() - names[table]):
             hint = "".join(f"; did you mean {one!r}?" for one in difflib.get_close_matches(name, names[table], 1))
@@ -208,17 +228,47 @@ def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
         yield "--flavor and --network have no effect, since all servers have descriptions: use --map"
 
 
+def _successors(found: Sequence[Series]) -> dict[tuple[str, str], Series]:
+    """By project and ID of a server: a later one that was restored from it, through another zone."""
+    described = ((series, series.newest().description()) for series in found)
+    return {(series.project, key): series for series, said in described if said for key in said.ancestors}
+
+
+def _take_quota(room: Counter[tuple[str, str]], needs: Counter[tuple[str, str]]) -> list[str]:
+    """Return what is missing; if nothing is, `room` shrinks."""
+    if not (short := [key for key in room if needs[key] > max(0, room[key])]):
+        room.subtract({key: needs[key] for key in room})
+    return [
+        f"quota of {listed([name for _, name in keys])} in {service}"
+        for service, keys in groupby(short, lambda key: key[0])
+    ]
+
+
+def _quota_for(resources: Iterable[Resource]) -> Counter[tuple[str, str]]:
+    needs: Counter[tuple[str, str]] = Counter()
+    for new in (resource for resource in resources if resource.id.startswith(NEW) or resource.id == FUTURE_DEFAULT):
+        needs[(NOVA, "server_groups") if isinstance(new, ServerGroup) else (NEUTRON, NOUNS.get(type(new), "port"))] += 1
+        needs[NEUTRON, "security_group_rule"] += len(new.rules) if isinstance(new, Group) else 0
+    return needs
+
+
 class Plan:
     """Reads the backups and the zone, and changes nothing. Raises ConfigError and ServerError.
 
     `outcomes` has all chosen servers, `items` those that can be started. `remarks` are about the options.
+    With `create_networks`, it plans as if `lacking` existed, unless the zone `is_prepared`: then that is missing.
     """
 
-    def __init__(self, cloud: Cloud, wanted: Wanted) -> None:
+    def __init__(self, cloud: Cloud, wanted: Wanted, *, is_prepared: bool = False) -> None:
+        self._is_prepared, self._providers = is_prepared, [cloud.project, *wanted.admin_projects]
         self._cloud, self._wanted, self._offers = cloud, wanted, Offers(cloud)
         self.is_alive = cache(self._is_alive)
         self.outcomes: list[Outcome] = []
         self.items: list[Item] = []
+        self.existing: list[Item] = []
+        """The servers that are there already, and are to have floating IPs."""
+        self.lacking: dict[str, tuple[Topology, Lacking]] = {}
+        """By project: its topology with the planned resources, and those."""
         self.incomplete: list[Outcome] = []
         """Of the servers whose volumes or vTPM state no backup holds, also if they are restored already."""
         if wanted.is_drill and wanted.zone == cloud.zone:
@@ -227,7 +277,8 @@ class Plan:
             )
         if wanted.availability_zone:
             self._check_availability_zone(wanted.availability_zone)
-        found = backups.by_server(backups.listed(cloud, wanted.zone), [cloud.project, *wanted.admin_projects])
+        found = backups.by_server(backups.listed(cloud, wanted.zone), self._providers)
+        self._successors = _successors(found)
         self.remarks = list(without_effect(wanted, found))
         for project, series in groupby(self._chosen(found), lambda one: one.project):
             self._plan_project(project, list(series))
@@ -270,7 +321,9 @@ class Plan:
         cloud, items = self._cloud, []
         for series in chosen:
             self.outcomes.append(outcome := Outcome(series.server, series.name() or "", cloud.name_of(project)))
-            if item := choose(series, self._wanted, self._can_read, outcome):
+            if later := self._successor(series):
+                outcome.end(LEFT_OUT, f"server {later.server} has replaced it; name its ID to restore it anyway")
+            elif item := choose(series, self._wanted, self._can_read, outcome):
                 outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
                 items.append(item)
                 if item.description and item.description.has_data_elsewhere():
@@ -279,12 +332,28 @@ class Plan:
             if problem := cloud.why_unusable(project):
                 was = next((one.description.project for one in items if one.description), None)
                 raise ServerError(problem + (f"; its name was {was!r:.80}" if was else ""))
-            if items := items if self._wanted.is_drill else self._not_there(project, items):
+            to_build = items if self._wanted.is_drill else self._not_there(project, items)
+            existing = [item for item in items if item.outcome.result == EXISTS]
+            if items := to_build + existing * (self._wanted.floating_ips or self._wanted.create_networks):
                 self._match(project, items)
         except ServerError as error:
             for item in items:
                 item.outcome.end(FAILED, str(error))
         self.items += [item for item in items if item.outcome.result == READY]
+
+    def _successor(self, series: Series) -> Series | None:
+        later, wanted = self._successors.get((series.project, series.server)), self._wanted
+        if (
+            later is None
+            or series.server in wanted.servers
+            or not _recovery_point(later, later.backups, wanted, self._can_read)
+        ):
+            return None
+        return (
+            later
+            if series.backups[0].created_s < later.backups[-1].created_s <= (wanted.at_s or float("inf"))
+            else None
+        )
 
     def _not_there(self, project: str, items: list[Item]) -> list[Item]:
         """A server is there if one of its project has its tag or ID, or its name and one of its backups as image."""
@@ -292,41 +361,109 @@ class Plan:
         for server in self._cloud.servers(tenant_id=project) if items else ():
             image = (server["image"] or {}).get("id")
             brief = Existing(server["id"], server["status"], image, UNFINISHED in server["tags"])
-            for key in (*server["tags"], (server["name"], image)):
+            for key in (server["id"], *server["tags"], (server["name"], image)):
                 known.setdefault(key, []).append(brief)
             if self._wanted.zone == self._cloud.zone:
                 known.setdefault(RESTORED_FROM + server["id"], []).append(brief)
         to_build = []
         for item in items:
             keys = [RESTORED_FROM + item.series.server, *((item.outcome.name, one.id) for one in item.series.backups)]
-            if not settle(item, [server for key in keys for server in known.get(key, ())], self._wanted):
+            if settle(item, [server for key in keys for server in known.get(key, ())], self._wanted):
+                continue
+            originals = [
+                server for old in item.ancestors for key in (old, RESTORED_FROM + old) for server in known.get(key, ())
+            ]
+            if originals and not item.earlier:
+                item.outcome.end(
+                    FAILED,
+                    f"its original {originals[0].id} still exists here, without the data from {self._wanted.zone}: "
+                    "delete that server and repeat the command, or keep it instead",
+                )
+            else:
                 to_build.append(item)
         return to_build
 
     def _match(self, project: str, items: list[Item]) -> None:
-        wanted = self._wanted
-        with_networks = bool(wanted.network) or any(one.description and one.description.networks for one in items)
-        matcher = Matcher(self._offers.of(project, with_networks=with_networks), wanted.names)
-        room = Counter[str]() if wanted.is_drill else self._offers.room(project)
+        wanted, offer = self._wanted, self._offers.of(project)
+        room = Counter[tuple[str, str]]() if wanted.is_drill else self._offers.room(project)
         # If two servers had the same address, the later one gets it.
-        for item in sorted(items, key=lambda one: -one.backup.created_us):
-            outcome, description = item.outcome, item.description
+        items = sorted(items, key=lambda item: -item.backup.created_us)
+        missing = self._supply(project, items, offer.topology, room) if wanted.create_networks else {}
+        networks = (network for item in items if item.description for network in item.description.networks)
+        matcher = Matcher(
+            offer, wanted.names, self._providers, (old for network in networks for old in network.addresses)
+        )
+        for item in items:
+            description, server = item.description, item.earlier.id if item.earlier else item.outcome.new_server
             if description is None:
-                item.match = match = matcher.undescribed(item.backup, wanted.flavor, wanted.network)
+                item.match = matcher.undescribed(item.backup, wanted.flavor, wanted.network, server)
+            elif item.details is None:
+                item.match = matcher.described(item.backup, description, server)
             else:
-                server = item.earlier.id if item.earlier else item.series.server
-                item.match = match = matcher.described(item.backup, description, server)
-                outcome.notes += losses(description)
-            outcome.notes += match.notes
-            outcome.flavor, outcome.networks = (match.flavor or {}).get("name"), match.labels
-            if match.flavor is None or (match.missing and not wanted.is_drill):
-                outcome.end(FAILED, f"missing: {'; '.join(match.missing)}")
-                continue
-            outcome.notes += [f"a restore would miss: {one}" for one in match.missing]
-            outcome.end(READY)
-            if item.earlier is None or item.earlier.status == "ERROR":
-                needs = {"instances": 1, "cores": match.flavor["vcpus"], "ram": match.flavor["ram"]}
-                if short := [name for name in room if room[name] < needs[name]]:
-                    outcome.reason = f"missing: quota of {listed(short)} in Nova"
-                else:
-                    room.subtract({name: needs[name] for name in room})
+                item.match = matcher.detailed(
+                    item.backup, description.flavor, item.details, server, floating=wanted.floating_ips
+                )
+            item.match.missing += missing.get(item.series.server, ())
+            item.outcome.floating_ips = [
+                {"old": old.floating_ip_address, "new": None} for old, _ in item.match.wiring.floating
+            ]
+            if item.outcome.result != EXISTS:
+                self._judge(item, room)
+            elif wanted.floating_ips and item.details and item.details.topology().all(FloatingIp):
+                self._judge_existing(item)
+
+    def _supply(
+        self, project: str, items: list[Item], target: Topology, room: Counter[tuple[str, str]]
+    ) -> dict[str, list[str]]:
+        """Return what remains missing for each server. The newest backup also gives what no server uses."""
+        lacking, missing = Lacking(), dict[str, list[str]]()
+        detailed = [(item.series.server, item.details) for item in items if item.details]
+        parts = [("", details, details.topology()) for _, details in detailed[: not self._wanted.servers]]
+        short: list[str] = []
+        for server, details, part in parts + [(server, details, details.used()) for server, details in detailed]:
+            seen = Topology(target) if self._is_prepared else target
+            found = supply(part, Twins(details.topology(), seen, self._wanted.names.by_kind(), self._providers))
+            if self._is_prepared:  # the matcher names missing networks and groups
+                found.missing += [new.title for new in found.resources if not isinstance(new, Network | Group)]
+            else:
+                short += _take_quota(room, _quota_for(found.resources))
+            missing[server] = found.missing + short * bool(details.ports or details.server_group)
+            lacking.resources += [new for new in found.resources if new not in lacking.resources]
+            lacking.missing += found.missing + short
+        self.lacking[project] = target, lacking
+        return missing
+
+    def _objections(self, item: Item, missing: Iterable[str]) -> list[str]:
+        """Return the reasons against the server. Exposures that the operator accepts become notes."""
+        reasons = [f"missing: {text}"] if (text := "; ".join(dict.fromkeys(missing))) else []
+        item.outcome.exposures = list(dict.fromkeys(item.match.exposures))
+        if exposures := "; ".join(item.outcome.exposures):
+            is_accepted = self._wanted.accept_exposure or self._wanted.is_drill
+            (item.outcome.notes if is_accepted else reasons).append(f"more exposed than before: {exposures}")
+        return reasons
+
+    def _judge(self, item: Item, room: Counter[tuple[str, str]]) -> None:
+        outcome, match, is_drill = item.outcome, item.match, self._wanted.is_drill
+        outcome.notes += dict.fromkeys(
+            [*(losses(item.description, item.details) if item.description else ()), *match.notes]
+        )
+        outcome.flavor, outcome.networks = (match.flavor or {}).get("name"), match.labels
+        needs = _quota_for(pair[1] for pair in (*match.wiring.ports, *match.wiring.floating))
+        if match.flavor and (item.earlier is None or item.earlier.status == "ERROR"):
+            needs.update(
+                {(NOVA, "instances"): 1, (NOVA, "cores"): match.flavor["vcpus"], (NOVA, "ram"): match.flavor["ram"]}
+            )
+        if is_drill and match.flavor:
+            outcome.notes += [f"a restore would miss: {missing}" for missing in dict.fromkeys(match.missing)]
+            match.missing = []
+        reasons = self._objections(item, match.missing + _take_quota(room, needs))
+        is_refused = match.missing or (match.exposures and not (self._wanted.accept_exposure or is_drill))
+        outcome.end(FAILED if is_refused else READY, "; ".join(reasons))
+
+    def _judge_existing(self, item: Item) -> None:
+        wiring = item.match.wiring
+        detached = ["one of its restored ports"] * any(not new.device for _, new in wiring.ports)
+        if reasons := self._objections(item, wiring.missing + detached):
+            item.outcome.end(FAILED, f"it is there already, but gets no floating IP: {'; '.join(reasons)}")
+        else:
+            self.existing.append(item)

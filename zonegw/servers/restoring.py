@@ -6,12 +6,18 @@ second tag until all is done. So a repetition finds what an earlier run has begu
 
 import random
 import re
+import threading
+from collections import defaultdict
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 
 from zonegw.servers.cloud import GATEWAY, NOVA, TASK, Cloud, Document, Refused
 from zonegw.servers.description import DRILL, RESTORED_FROM, UNFINISHED, is_drill, is_own_tag
-from zonegw.servers.plan import Item
+from zonegw.servers.key_pairs import KeyPairs
+from zonegw.servers.networks.creating import Creator
+from zonegw.servers.networks.lacking import NEW
+from zonegw.servers.plan import EXISTS, Item
 from zonegw.servers.work import FAILED, Job, Outcome, ServerError, looks
 
 RESTORED, PASSED, REMOVED = "restored", "passed", "removed"
@@ -29,7 +35,7 @@ class Builder:
     timeout_s: int
     availability_zone: str | None
 
-    def create(self, item: Item, fields: Document) -> str:
+    def create(self, item: Item, fields: Document, group: str | None = None) -> str:
         """Returns the new server's ID."""
         cloud, description = self.cloud, item.description
         if item.backup.kept:
@@ -39,7 +45,10 @@ class Builder:
             server["config_drive"] = True
         if self.availability_zone:
             server["availability_zone"] = self.availability_zone
-        return str(cloud.ask(NOVA, "POST", "servers", {"server": server}, self.token(item))["server"]["id"])
+        request = {"server": server} | ({"os:scheduler_hints": {"group": group}} if group else {})
+        return str(
+            cloud.ask(NOVA, "POST", "servers", request, self.token(item), version=cloud.nova_version)["server"]["id"]
+        )
 
     def token(self, item: Item) -> str:
         return self.cloud.token_in(item.series.project, only_member=True)
@@ -67,64 +76,125 @@ class Restore:
     """Brings servers back for good."""
 
     def __init__(self, builder: Builder) -> None:
-        self._builder, self._cloud = builder, builder.cloud
+        self._builder, self._cloud, self._key_pairs = builder, builder.cloud, KeyPairs(builder.cloud)
+        self._groups: dict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._doubled: set[str] = set()
 
     def jobs(self, items: list[Item]) -> list[Job]:
-        """Servers that ask for addresses come first, so that no other is given one of those."""
-        ordered = sorted(items, key=lambda item: not all("fixed_ip" in one for one in item.match.networks))
-        return [Job(item.outcome, partial(self._restore, item)) for item in ordered]
+        """Also removes the temporary key pairs of a killed run. Raises ServerError."""
+        self._key_pairs.remove_leftovers()
+        return [Job(item.outcome, partial(self._restore, item)) for item in items]
 
     def _restore(self, item: Item) -> None:
-        outcome = item.outcome
+        creator, group = Creator(self._cloud, item.series.project, item.match.target), item.match.server_group
+        if item.outcome.result == EXISTS:
+            return self._assign_floating_ips(item, creator)
+        # Nova's scheduler can't keep a group's policy for servers that it places at the same time.
+        with self._groups[group] if group else nullcontext():
+            try:
+                server = self._build(item, creator)
+            except ServerError:
+                if item.series.server not in self._doubled:
+                    raise
+                # Two builds have competed for the ports, and the delete of one detaches them from both.
+                self._remove_unfinished(item)
+                server = self._build(item, creator)
+        creator.remove_free([new for _, new in item.match.wiring.ports if new.origin])
+        return self._finish(item, server, creator)
+
+    def _build(self, item: Item, creator: Creator) -> Document:
         found = self._tagged(item)
         for failed in [one for one in found if _never_ran(one) and UNFINISHED in one["tags"]]:
             self._builder.remove(failed["id"])
             found.remove(failed)
         if not found:
-            self._create(item)
-        is_stopping = False
+            self._create(item, creator)
+        ports = [new for _, new in item.match.wiring.ports]
+        for port in ports:
+            if port.id in item.match.wiring.temporary:
+                creator.remove_temporary_address(port)
+        server = self._settled(item)
+        if ports and len(self._cloud.in_neutron("ports", device_id=server["id"], fields="id")) < len(ports):
+            raise ServerError(f"its server {server['id']} lacks a port: delete it, and repeat the command")
+        return server
+
+    def _settled(self, item: Item) -> Document:
         for _ in looks(self._builder.timeout_s):
             server = self._only_one(item)
-            outcome.new_server = server["id"]
+            item.outcome.new_server = server["id"]
             if server["status"] == "ERROR":
                 raise ServerError(_fault(server))
-            if server["status"] == "BUILD" or server[TASK]:
-                continue
-            path = f"servers/{server['id']}"
-            is_due = UNFINISHED in server["tags"] and item.description and item.description.stopped
-            if is_due and server["status"] == "ACTIVE":
-                if is_stopping:
-                    raise ServerError("it runs, but Nova could not stop it as it was before")
-                is_stopping = True
-                self._cloud.ask(NOVA, "POST", f"{path}/action", {"os-stop": None})
-                continue
-            self._cloud.find(NOVA, f"{path}/tags/{UNFINISHED}", "DELETE")
-            if server["image"]["id"] != item.backup.id:
-                outcome.backup, outcome.age_s = server["image"]["id"], None
-                outcome.notes.append("an earlier run has built it from another backup")
-            return outcome.end(RESTORED, "stopped, as it was" if is_due else "")
+            if server["status"] != "BUILD" and not server[TASK]:
+                return server
         raise ServerError("Nova has not built it within --timeout; it goes on, and a repetition waits for it")
+
+    def _finish(self, item: Item, server: Document, creator: Creator) -> None:
+        cloud, outcome, path = self._cloud, item.outcome, f"servers/{server['id']}"
+        is_unfinished = UNFINISHED in server["tags"]
+        is_stopped = is_unfinished and item.description and item.description.stopped
+        if is_stopped and server["status"] == "ACTIVE":
+            try:
+                cloud.ask(NOVA, "POST", f"{path}/action", {"os-stop": None})
+            except Refused as error:
+                if error.status != 409:  # another run's request was faster
+                    raise
+            if self._settled(item)["status"] == "ACTIVE":
+                raise ServerError("it runs, but Nova could not stop it as it was before")
+        if is_unfinished and item.details and item.details.lock is not None and not server["locked"]:
+            lock = {"locked_reason": item.details.lock} if item.details.lock and cloud.has_nova("2.73") else None
+            cloud.ask(
+                NOVA, "POST", f"{path}/action", {"lock": lock}, self._builder.token(item), version=cloud.nova_version
+            )
+        cloud.find(NOVA, f"{path}/tags/{UNFINISHED}", "DELETE")
+        self._assign_floating_ips(item, creator)
+        if server["image"]["id"] != item.backup.id:
+            outcome.backup, outcome.age_s = server["image"]["id"], None
+            outcome.notes.append("an earlier run has built it from another backup")
+        outcome.end(RESTORED, "stopped, as it was" if is_stopped else "")
+
+    @staticmethod
+    def _assign_floating_ips(item: Item, creator: Creator) -> None:
+        for row, (_, floating) in zip(item.outcome.floating_ips, item.match.wiring.floating, strict=True):
+            try:
+                row["new"] = creator.floating_ip(floating)
+            except ServerError as error:
+                raise ServerError(f"it is restored, but has no floating IP for {row['old']}: {error}") from None
+
+    def _remove_unfinished(self, item: Item) -> None:
+        for server in self._tagged(item):
+            if UNFINISHED in server["tags"] and server["user_id"] == self._cloud.user:
+                self._builder.remove(server["id"])
 
     def _tagged(self, item: Item) -> list[Document]:
         return list(self._cloud.servers(tenant_id=item.series.project, tags=RESTORED_FROM + item.series.server))
 
-    def _create(self, item: Item) -> None:
+    def _create(self, item: Item, creator: Creator) -> None:
         description, match = item.description, item.match
-        own = [RESTORED_FROM + item.series.server, UNFINISHED]
+        own = [RESTORED_FROM + item.series.server, UNFINISHED, *(RESTORED_FROM + old for old in item.ancestors)]
         tags = list(
             dict.fromkeys(own + [tag for tag in (description.tags if description else ()) if not is_own_tag(tag)])
         )
         if tags[_TAGS_MAX:]:
             item.outcome.notes.append(f"it has no room for its tags {', '.join(tags[_TAGS_MAX:])}")
-        fields: Document = {"name": item.outcome.name, "tags": tags[:_TAGS_MAX], "networks": match.networks or "none"}
+        fields: Document = {"name": item.outcome.name, "tags": tags[:_TAGS_MAX]}
         fields["metadata"] = description.metadata if description else {}
-        if match.groups:
-            fields["security_groups"] = [{"name": group} for group in match.groups]
+        optional = {"hostname": match.hostname, "description": item.details and item.details.description}
+        fields |= {name: value for name, value in optional.items() if value}
+        ports, temporary = [new for _, new in match.wiring.ports], match.wiring.temporary
         try:
-            self._builder.create(item, fields)
+            fields["networks"] = [{"port": creator.port(port, temporary.get(port.id))} for port in ports] or "none"
+            with ExitStack() as stack:
+                if match.key_pair:
+                    holding = self._key_pairs.holding(match.key_pair, partial(self._remove_unfinished, item))
+                    fields["key_name"] = stack.enter_context(holding)
+                    if fields["key_name"] != match.key_pair.name:
+                        item.outcome.notes.append(f"its key pair is named {fields['key_name']}")
+                self._builder.create(item, fields, match.server_group)
         except Refused as error:
-            # The request may have had its effect. Or that of a killed run has taken its address or quota meanwhile.
+            # The request may have had its effect. Or that of a killed run has taken its ports or quota meanwhile.
             if not any(self._tagged(item) for _ in looks(0 if error.is_definite else _EFFECT_MAX_S)):
+                with suppress(Refused):
+                    creator.remove_free([port for port in ports if port.id.startswith(NEW)])
                 raise
 
     def _only_one(self, item: Item) -> Document:
@@ -138,6 +208,7 @@ class Restore:
             raise ServerError("its new server was deleted meanwhile")
         for double in found[1:]:
             if UNFINISHED in double["tags"] and double["user_id"] == self._cloud.user:
+                self._doubled.add(item.series.server)
                 self._builder.remove(double["id"])
         return found[0]
 

@@ -36,6 +36,8 @@ class Outcome:
     networks: list[str] = field(default_factory=list)
     lacks: list[Lack] = field(default_factory=list)
     retention: list[Decision] = field(default_factory=list)
+    exposures: list[str] = field(default_factory=list)
+    floating_ips: list[dict[str, str | None]] = field(default_factory=list)
 
     def end(self, result: str, reason: str = "") -> None:
         self.result, self.reason = result, reason

@@ -9,6 +9,7 @@ from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, 
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import by_server
 from zonegw.servers.matching import Map, Matcher, Offer, read_map
+from zonegw.servers.networks.topology import Group, Network, Pool, Subnet, Topology
 from zonegw.servers.plan import Existing, Item, Wanted, choose, losses, settle, without_effect
 from zonegw.servers.work import Outcome
 
@@ -110,50 +111,71 @@ def flavor(name, ram=2048, disk=20, **more):
     return {"id": f"id of {name}", "name": name, "vcpus": 1, "ram": ram, "disk": disk, **more}
 
 
-def named(*names):
-    return [{"id": f"id of {name}", "name": name.rstrip("+")} for name in names]
+def network(name, **fields):
+    return [
+        Network(id=f"{name}-id", name=name, **fields),
+        Subnet(
+            id=name,
+            network_id=f"{name}-id",
+            cidr="192.168.1.0/24",
+            allocation_pools=[Pool("192.168.1.2", "192.168.1.99")],
+        ),
+    ]
 
 
-def matcher(names=None, **offered):
-    usual = {"flavors": [flavor("m1.small")], "own": named("private"), "groups": named("www")}
-    return Matcher(Offer(**usual | {"ranges": {"id of private": ["192.168.1.0/24"]}} | offered), names or Map())
+def matcher(names=None, flavors=None, networks=None, groups=("www",)):
+    named = [Group(id=f"{name}-{number}", name=name) for number, name in enumerate(("default", *groups))]
+    topology = Topology([*named, *(networks or network("private"))])
+    return Matcher(Offer(flavors or [flavor("m1.small")], topology, 1, {}, bool), names or Map(), [], ["192.168.1.99"])
 
 
-def matched(matcher, server_id=ID, **fields):
+def matched(matcher, **fields):
     one = backup(shown=server(**fields))
-    return matcher.described(one, one.description(), server_id)
+    return matcher.described(one, one.description(), None)
+
+
+def ports(match):
+    return [(new.network_id, new.addresses, new.security_groups) for _, new in match.wiring.ports]
 
 
 def test_equal_names_match_and_one_server_gets_an_address():
     match = matched(both := matcher())
-    assert (match.flavor["name"], match.groups, match.missing) == ("m1.small", ["default", "id of www"], [])
-    assert match.networks == [{"uuid": "id of private", "fixed_ip": "192.168.1.77"}]
-    for other in (matched(both, "another"), matched(both, addresses={"private": [address("10.0.0.1"), address("x")]})):
-        assert (other.networks, "can't ask for" in other.notes[0]) == ([{"uuid": "id of private"}], True)
-    assert [line.split()[1] for line in losses(backup().description())] == ["volume", "gets"]
+    assert (match.flavor["name"], match.missing, match.exposures) == ("m1.small", [], [])
+    assert ports(match) == [("private-id", ["192.168.1.77"], ["default-0", "www-1"])]
+    others = matched(both), matched(both, addresses={"private": [address("10.0.0.1"), address("x")]})
+    assert [ports(other)[0][1] for other in others] == [["192.168.1.98"], ["192.168.1.97", "192.168.1.96"]]
+    assert all("does not keep the address" in other.notes[1] for other in others)
+    assert [line.split()[1] for line in losses(backup().description(), None)] == ["volume", "gets"]
 
 
 def test_all_that_is_missing_is_named_and_nothing_is_guessed():
-    match = matched(matcher(flavors=[flavor("alike")], own=[], shared=named("private"), groups=named("www", "www+")))
-    assert match.missing == ["flavor 'm1.small' (1 vCPU, 2048 MiB, 20 GiB, like alike)", "network 'private'"]
-    assert matched(matcher(groups=named("www", "www+"))).missing == ["the choice among 2 security groups 'www'"]
+    shared = network("private", owner="admin", shared_with=["*"])
+    assert matched(matcher(flavors=[flavor("alike")], networks=shared, groups=("www", "www"))).missing == [
+        "flavor 'm1.small' (1 vCPU, 2048 MiB, 20 GiB, like alike)",
+        "network 'private'",
+        "the choice among 2 security groups 'www'",
+    ]
     assert matched(matcher(flavors=[flavor("m1.small", disk=10)])).flavor is None
 
 
-@pytest.mark.parametrize("name", ["theirs", "id of theirs"])
-def test_only_the_map_leads_to_a_network_of_another_project(name):
-    wish = {"addresses": {name: [address("10.0.0.1")]}}
-    assert matched(matcher(others=named("theirs")), **wish).networks == []
-    mapped = matcher(Map(networks={name: "id of theirs"}), others=named("theirs"))
-    assert matched(mapped, **wish).networks == [{"uuid": "id of theirs"}]
+def test_a_backup_without_details_does_not_lose_its_firewall_either():
+    assert matched(matcher(networks=network("private", port_security_enabled=False))).exposures
+
+
+@pytest.mark.parametrize("name", ["theirs", "theirs-id"])
+def test_only_the_map_leads_to_a_network_that_another_tenant_offers(name):
+    wish, offered = {"addresses": {name: [address("10.0.0.1")]}}, network("theirs", owner="shop", shared_with=["demo"])
+    assert ports(matched(matcher(networks=offered), **wish)) == []
+    mapped = matcher(Map(networks={name: "theirs-id"}), networks=offered)
+    assert ports(matched(mapped, **wish))[0][:2] == ("theirs-id", ["192.168.1.0/24"])
 
 
 def test_the_map_replaces_and_leaves_out():
     names = Map({"m1.small": "id of large"}, security_groups={"default": "", "www": "web"})
-    match = matched(matcher(names, flavors=[flavor("large", 4096)], groups=named("web")))
-    assert (match.flavor["name"], match.groups) == ("large", ["id of web"])
-    assert "its flavor had 1 vCPU, 2048 MiB" in match.notes[0]
-    assert matched(matcher(Map(networks={"private": ""}))).networks == []
+    match = matched(matcher(names, flavors=[flavor("large", 4096)], groups=["web"]))
+    assert (match.flavor["name"], ports(match)[0][2]) == ("large", ["web-1"])
+    assert "its flavor had 1 vCPU, 2048 MiB" in match.notes[1]
+    assert ports(matched(matcher(Map(networks={"private": ""})))) == []
 
 
 def test_names_and_options_that_apply_to_no_server_are_remarked():
@@ -170,9 +192,13 @@ def test_names_and_options_that_apply_to_no_server_are_remarked():
 def test_a_backup_without_a_description_gets_the_smallest_plain_flavor_that_fits():
     flavors = [flavor("none", disk=0), flavor("small", disk=10), flavor("gpu", 512, extra_specs={"a": "b"})]
     offered = matcher(flavors=[*flavors, flavor("huge", disk=80), flavor("fits")])
-    assert offered.undescribed(backup(), None, None).flavor["name"] == "fits"
-    assert offered.undescribed(backup(), "huge", "private").networks == [{"uuid": "id of private"}]
-    assert offered.undescribed(backup(virtual_size=99 << 30), None, None).missing == ["a flavor with 99 GiB of disk"]
+    assert offered.undescribed(backup(), None, None, None).flavor["name"] == "fits"
+    assert ports(offered.undescribed(backup(), "huge", "private", None)) == [
+        ("private-id", ["192.168.1.98"], ["default-0"])
+    ]
+    assert offered.undescribed(backup(virtual_size=99 << 30), None, None, None).missing == [
+        "a flavor with 99 GiB of disk"
+    ]
 
 
 def test_a_map_is_read_as_people_type_it(tmp_path):

@@ -151,7 +151,11 @@ def test_wrong_options_are_refused(line):
 
 
 def test_the_examples_of_the_help_and_the_guide_are_understood():
-    texts = [block.text for page in ("recovery.md", "nightly-backups.md") for block in blocks_of(page)]
+    texts = [
+        block.text
+        for page in ("recovery.md", "restored-networks.md", "nightly-backups.md")
+        for block in blocks_of(page)
+    ]
     lines = [
         shlex.split(line) for line in "\n".join([command._EXAMPLES, *texts]).splitlines() if "zonegw server" in line
     ]

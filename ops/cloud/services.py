@@ -1,0 +1,93 @@
+"""Neutron and Cinder of one zone. Neutron has no agents, so no packet flows. Cinder keeps its volumes in Ceph."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from chaos.cluster import ceph as cephs
+from chaos.cluster.ports import HOST, Reservation
+from ops.cloud.machine import Machine
+from ops.cloud.nova import USER, Settings, Site, configure, privsep_command, serve_command
+from ops.dev import setup
+
+_ETC = setup.OPENSTACK.path / "etc"
+
+
+class Service(Machine):
+    """All processes of one service, which end with `stack`. `wrapper` comes before their command."""
+
+    def __init__(self, name: str, site: Site, stack: ExitStack, wrapper: Sequence[object] = ()) -> None:
+        self._site, self._service, self._database = site, name, f"{site.zone}_{name}"
+        self._directory = directory = site.directory.with_name(name)
+        self._modules = cephs.bindings(directory)
+        stack.callback((port := Reservation()).release)
+        self.address, self.url = port.address, f"http://{port.address}"
+        log_prefix = f"{site.logs}/{site.zone}-{name}"
+        # Neutron elects its first worker by a file in TMPDIR, whose name is the same in each PID namespace.
+        env = {"PYTHONPATH": str(self._modules), "TMPDIR": str(directory), "XDG_CACHE_HOME": str(directory)}
+        command = [*wrapper, *serve_command(name, directory, port.address, log_prefix)]
+        super().__init__(f"{site.zone}-{name}", command, log=Path(f"{log_prefix}.log"), env=env)
+        stack.callback(self.kill)
+
+    def _configure(self, settings: Settings) -> None:
+        own: Settings = {
+            "DEFAULT": {"api_paste_config": _ETC / self._service / "api-paste.ini"},
+            "database": {"connection": self._site.database.url(self._database)},
+            "nova": self._site.account,
+        }
+        configure(self._directory / f"{self._service}.conf", self._site, own, settings)
+
+    def create_database(self) -> None:
+        self._site.database.execute(f"CREATE DATABASE {self._database}")
+
+
+class Neutron(Service):
+    """The API with ML2, routers, port security and the default policy."""
+
+    def __init__(self, site: Site, stack: ExitStack) -> None:
+        super().__init__("neutron", site, stack)
+        plugins = {"core_plugin": "ml2", "service_plugins": "router"}
+        drivers = {"type_drivers": "flat,vxlan", "mechanism_drivers": "unwired", "extension_drivers": "port_security"}
+        self._configure(
+            {
+                "DEFAULT": {**plugins, "dhcp_agent_notification": False, "rpc_workers": 0},
+                "ml2": drivers | {"tenant_network_types": "vxlan"},
+                "ml2_type_vxlan": {"vni_ranges": "1:1000"},
+            }
+        )
+        # Neutron finds a driver only by an entry point.
+        shutil.copy(Path(__file__).with_name("unwired.py"), self._modules)
+        (package := self._modules / "unwired-1.dist-info").mkdir()
+        (package / "METADATA").write_text("Name: unwired\nVersion: 1\n")
+        (package / "entry_points.txt").write_text("[neutron.ml2.mechanism_drivers]\nunwired = unwired:Driver\n")
+
+
+class Cinder(Service):
+    """API, scheduler and volume service."""
+
+    def __init__(self, site: Site, stack: ExitStack, ceph: cephs.Ceph) -> None:
+        # For an upload, os-brick reads the key only from /etc/ceph. The mount is private to these processes.
+        (keys := site.directory.with_name("cinder-keys")).mkdir()
+        shutil.copy(ceph.keyring, keys / f"ceph.client.{USER}.keyring")
+        super().__init__("cinder", site, stack, ("sh", "-c", 'mount --bind "$0" /etc/ceph && exec "$@"', keys))
+        self.url += "/v3"
+        general = {
+            "enabled_backends": "ceph",
+            "osapi_volume_listen": HOST,
+            "osapi_volume_listen_port": self.address.rpartition(":")[2],
+            "osapi_volume_workers": 1,
+            "glance_catalog_info": "image::publicURL",
+            "resource_query_filters_file": _ETC / "cinder" / "resource_filters.json",
+        }
+        backend = {
+            "volume_driver": "cinder.volume.drivers.rbd.RBDDriver",
+            "rbd_pool": "volumes",
+            "rbd_ceph_conf": ceph.conf,
+            "rbd_user": USER,
+            "rbd_secret_uuid": ceph.fsid,
+        }
+        privsep = {"helper_command": privsep_command(self._directory / "cinder.conf")}
+        self._configure({"DEFAULT": general, "ceph": backend, "cinder_sys_admin": privsep})

@@ -1,0 +1,75 @@
+"""Eight ordinary servers with guests are restored completely, by one command, after the loss of their zone."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from ops.cloud.cloud import HOME, ZONES, Plan
+from ops.cloud.identity import Way
+from tests.nova.conftest import MARKS
+from tests.nova.projects import Tenant, assert_equal
+
+pytestmark = [*MARKS, pytest.mark.release]
+
+
+@pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
+def plan(request):
+    return Plan(request.param)
+
+
+def add_networks(user):
+    app = user.network("app", "10.1.0.0/24", router=user.router("main"))
+    user.port(app, fixed_ips=[{"ip_address": "10.1.0.250"}])
+    user.group("default", 22)
+    return SimpleNamespace(
+        app=app,
+        dual=user.network("dual", "10.2.0.0/24", "fd00:2::/64"),
+        storage=user.network("storage", "10.3.0.0/24", port_security_enabled=False),
+        shop=user.network("shop", "10.4.0.0/24", router=user.router()),
+        web=user.group("web", 443),
+        till=user.group("shop", 22, 8080),
+        apart=user.server_group("apart"),
+    )
+
+
+def add_servers(user):
+    made = add_networks(user)
+    user.begin("plain", made.app)
+    user.begin("dual-stack", made.dual)
+    user.begin("two-networks", user.port(made.app, security_groups=[made.web]), user.port(made.storage))
+    user.begin("virtual-ip", user.port(made.app, allowed_address_pairs=[{"ip_address": "10.1.0.250"}]))
+    user.begin("key-pair", made.app, key_name=user.key_pair("laptop"))
+    user.begin("anti-affinity", made.app, group=made.apart)
+    user.begin("own-network", made.shop, security_groups=[{"name": made.till}])
+    server = user.build("floating", made.app, security_groups=[{"name": made.web}])
+    (port,) = user.neutron(f"ports?device_id={server}")["ports"]
+    user.add("floatingip", floating_network_id=user.public(), port_id=port["id"])
+
+
+def test_they_are_equal_in_an_empty_project_and_in_a_prepared_one(cloud, plan):
+    """Alice has nothing in the other zone. Bob's networks are prepared by hand, or by --networks-only."""
+    pairs = [[Tenant(cloud, zone, name) for zone in ZONES] for name in ("alice", "bob")]
+    before = {}
+    for home, other in pairs:
+        other.public()
+        add_servers(home)
+        consoles = {server["name"]: home.report(server["name"]) for server in home.servers()}
+        before[other] = home.records(), home.counts(), consoles
+        home.back_up_to(other)
+    alice, bob = before
+    if plan.keystones is Way.COMMON:
+        add_networks(bob)
+    else:
+        bob.run(f"restore --from {HOME} --networks-only")
+    assert not bob.servers()
+    cloud.burn(HOME)
+
+    for user, option in ((alice, "--create-networks"), (bob, "")):
+        records, counts, consoles = before[user]
+        rows = user.run(f"restore --from {HOME} --floating-ips {option}")
+        assert [(row["result"], row["notes"]) for row in rows.values()] == [("restored", [])] * 8
+        assert_equal(records, user.records())
+        assert user.counts() == counts
+        assert all(user.report(name).continues(console) for name, console in consoles.items())
+        (pair,), (floating,) = rows["floating"]["floating_ips"], user.listed("floatingips")
+        assert (pair["old"][:10], pair["new"]) == ("203.0.113.", floating["floating_ip_address"])

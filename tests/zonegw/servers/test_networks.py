@@ -1,0 +1,174 @@
+"""The details in a backup, and the decisions about networks. tests/nova/test_networks.py has the real Neutron."""
+
+import base64
+import random
+import zlib
+from ipaddress import ip_address, ip_network
+from itertools import product
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from tests.zonegw.servers.examples import ID, address, backup, server
+from tests.zonegw.servers.test_plan import flavor
+from zonegw.servers.describing import details_of
+from zonegw.servers.description import Description, Flavor
+from zonegw.servers.details import FORMAT, KeyPair, details_in, pieces_of
+from zonegw.servers.matching import Map, Matcher, Offer
+from zonegw.servers.networks.firewall import beyond
+from zonegw.servers.networks.lacking import supply
+from zonegw.servers.networks.topology import (
+    FloatingIp,
+    Group,
+    Interface,
+    Network,
+    Pool,
+    Port,
+    Router,
+    Rule,
+    ServerGroup,
+    Subnet,
+    Topology,
+)
+from zonegw.servers.networks.twins import Twins
+
+FLAVOR = Flavor("m1.small", 1, 2048, 20)
+PUBLIC = Network(id="public", name="public", owner="admin", is_external=True)
+PORT = Port(id="port", network_id="net", mac_address="fa:16:3e:00:00:01", addresses=["192.168.1.77"], device=ID)
+SOURCE = [
+    PUBLIC,
+    Network(id="net", name="private"),
+    Subnet(id="subnet", network_id="net", cidr="192.168.1.0/24", allocation_pools=[Pool("192.168.1.2", "192.168.1.9")]),
+    Router(id="router", gateway="public"),
+    Interface(id="link", router_id="router", subnet_id="subnet", address="192.168.1.1"),
+    Group(id="www", name="www", rules=[Rule("ingress", "IPv4", "tcp", 80, 80, None, "www")]),
+    Group(id="unused", name="unused", rules=[Rule("ingress", "IPv4", remote_ip_prefix="10.0.0.0/8")]),
+    ServerGroup(id="apart", name="apart", policy="anti-affinity", members=[ID]),
+    replace(PORT, security_groups=["www"]),
+    FloatingIp(id="ip", floating_network_id="public", port_id="port", fixed_ip_address="192.168.1.77"),
+]
+DETAILS = details_of(server(), Topology(SOURCE))
+
+
+def read(pieces, version=FORMAT):
+    return details_in(pieces, Description(FLAVOR, details=(version, len(pieces))))
+
+
+def packed(data):
+    return {"server_more_0": base64.b64encode(zlib.compress(data)).decode()}
+
+
+def supplied(target, details=DETAILS, names=None):
+    return supply(details.topology(), Twins(details.topology(), target, names or {}, []))
+
+
+def matched(target, details=DETAILS, hosts=1, pairs=None):
+    matcher = Matcher(Offer([flavor("m1.small", extra_specs={})], target, hosts, pairs or {}, bool), Map(), [], [])
+    return matcher.detailed(backup(), FLAVOR, details, None, floating=True)
+
+
+def test_details_hold_the_whole_project_and_count_only_in_their_format_and_complete():
+    pieces = pieces_of(DETAILS)
+    assert read(pieces) == DETAILS
+    assert {row.id for row in DETAILS.resources} - {row.id for row in DETAILS.used()} == {"unused"}
+    assert read(pieces, FORMAT + 1) is read({"server_more_0": pieces["server_more_0"]}) is None
+    assert read(packed(b"{}" + b" " * 10**7)) is None
+    costly = DETAILS.holding(Topology([*SOURCE, replace(PORT, security_groups=["www"] * 9999)]))
+    assert read(packed(msgspec.json.encode(costly))) is None
+
+
+@pytest.mark.parametrize(("count", "fits"), [(500, True), (2000, False)])
+def test_details_hold_as_many_rules_as_the_guide_says(count, fits):
+    draw = random.Random(1)
+    sources = [(draw.randint(1, 9999), f"{ip_address(draw.getrandbits(32))}/32") for _ in range(count)]
+    group = Group(id="large", rules=[Rule("ingress", "IPv4", "tcp", port, port, cidr) for port, cidr in sources])
+    assert (
+        bool(pieces_of(details_of(server(), Topology([*SOURCE, replace(group, rules=sorted(group.rules, key=str))]))))
+        == fits
+    )
+
+
+def test_no_edit_of_one_string_breaks_the_plan():
+    parts, results = msgspec.json.encode(DETAILS).decode().split('"'), set()
+    for place, value in product(
+        range(1, len(parts), 2), ["", "../x", "net", "www", "::", "::/0", "0.0.0.0/0", "Group"]
+    ):
+        if details := read(packed('"'.join([*parts[:place], value, *parts[place + 1 :]]).encode())):
+            supplied(target := Topology([PUBLIC]), details)
+            results.add(bool(matched(target, details).missing))
+    assert results == {True, False}
+
+
+def test_what_is_supplied_leaves_no_difference_and_is_not_supplied_again():
+    target = Topology([PUBLIC])
+    assert len(supplied(target).resources) == 7
+    match = matched(target)
+    assert (match.missing, match.exposures, match.notes, supplied(target).resources) == ([], [], [], [])
+    assert matched(target, hosts=0).missing == ["a further compute host for server group 'apart' (anti-affinity)"]
+    special = replace(DETAILS, extra_specs={"resources:VGPU": "1"}, key_pair=KeyPair("key", "tenant's"))
+    assert matched(target, special, pairs={"key": KeyPair("key", "operator's")}).notes == [
+        "its flavor lacks the extra specs resources:VGPU=1",
+        "its key pair gets another name: this login has its own pair 'key'",
+    ]
+
+
+def test_an_external_network_of_another_name_needs_the_map():
+    target = Topology([replace(PUBLIC, id="ext", name="internet")])
+    assert supplied(target).missing == ["external network 'public' (the map can choose among 'internet')"]
+    router, _ = supplied(target, names={Network: {"public": "internet"}}).resources
+    assert router.gateway == "ext"
+
+
+@pytest.mark.parametrize(("networks", "is_certain"), [("ab", True), ("bb", True), ("baa", True), ("aab", False)])
+def test_an_order_of_ports_that_nova_does_not_show_is_remarked(networks, is_certain):
+    ports = [replace(PORT, id=f"p{n}", mac_address=f"m{n}", network_id=name) for n, name in enumerate(networks)]
+    shown = {name: [address("x", port.mac_address) for port in ports if port.network_id == name] for name in networks}
+    details = details_of(
+        server(addresses=shown), Topology([*(Network(id=name, name=name) for name in "ab"), *ports[::-1]])
+    )
+    assert (details.ports, not details.remarks) == ([port.id for port in ports], is_certain)
+
+
+def test_a_rule_is_covered_exactly_if_it_admits_no_further_packet():
+    kinds = [
+        (None,),
+        ("tcp",),
+        ("6", 1, 65535),
+        ("tcp", 8, 8),
+        ("tcp", 8, 22),
+        ("udp", 8, 8),
+        ("icmp",),
+        ("1", 8),
+        ("icmp", 0),
+        ("icmp", 8, 0),
+    ]
+    remotes = [(None, None), ("0.0.0.0/0", None), ("10.0.0.1/8", None), ("10.1.0.0/16", None), (None, "a"), (None, "b")]
+    rules = [
+        Rule(way, "IPv4", *(*kind, None, None)[:3], *remote)
+        for way in ("ingress", "egress")
+        for kind in kinds
+        for remote in remotes
+    ]
+
+    def admitted(rule):
+        low, high, cidr = (
+            rule.port_range_min,
+            rule.port_range_max,
+            ip_network(rule.remote_ip_prefix or "0.0.0.0/0", False),
+        )
+        flows = [
+            (name, port) for name in ("tcp", "udp") for port in (1, 8, 22, 99) if (low or 0) <= port <= (high or 99)
+        ]
+        flows += [
+            ("icmp", kind, code) for kind in (0, 8) for code in (0, 1) if low in (None, kind) and high in (None, code)
+        ]
+        flows = [
+            flow for flow in flows if {"6": "tcp", "1": "icmp"}.get(rule.protocol, rule.protocol) in (None, flow[0])
+        ]
+        hosts = [host for host in ("10.1.0.1", "10.2.0.1", "192.0.2.1") if ip_address(host) in cidr]
+        return set(product([rule.direction], flows, hosts, rule.remote_group_id or "ab"))
+
+    packets = {rule: admitted(rule) for rule in rules}
+    for new, old in product(rules, rules):
+        assert bool(beyond([new], [old])) == bool(packets[new] - packets[old]), (new, old)

@@ -64,8 +64,8 @@ def _restart_counted(cluster: Cluster) -> None:
         option = process.command.index("-m")
         process.command[option : option + 1] = ["-c", source, str(cluster.base / f"{name}.calls")]
     for peer in cluster.peers:
-        _configure(cluster.wiring.peer_dir(peer) / "raftreg.toml", "[timing]\n", _TIMING)
-    _configure(cluster.wiring.gateway_dir(images_api.GATEWAY) / "zonegw.toml", "[limits]\n", _GATEWAY_LIMITS)
+        _configure(cluster.wiring.peer_dir(peer) / "raftreg.toml", "\n[timing]\n", _TIMING)
+    _configure(cluster.wiring.gateway_dir(images_api.GATEWAY) / "zonegw.toml", "\n[limits]\n", _GATEWAY_LIMITS)
     cluster.start_and_wait(*cluster.peers)
 
 

@@ -141,7 +141,7 @@ async def python_calls(plan: Plan, figures: Figures) -> None:
             for key, profile in profiles.items():
                 figures.calls.setdefault(key, {})[name] = sum(profile.values())
     create = figures.calls[load.CREATE, calls.LEADER]["ours"]
-    figures.targets.append(Target("Python calls for a create at the leader", create, targets.CREATE_CALLS_MAX, False))
+    figures.targets.append(Target(targets.CREATE_CALLS, create, targets.CREATE_CALLS_MAX, False))
     print(f"  the calls by function are in {_PROFILES}", flush=True)
 
 

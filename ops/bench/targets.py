@@ -39,7 +39,7 @@ GATEWAY: dict[tuple[Work, int], float | None] = {
     (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,
 }  # fmt: skip
 LAST_RELEASE = "last release"
-CREATE_CALLS_MAX = 1300
+CREATE_CALLS, CREATE_CALLS_MAX = "Python calls for a create at the leader", 1300
 DRAIN_RATIO_MIN = 2.5
 DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8

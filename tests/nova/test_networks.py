@@ -94,6 +94,7 @@ def test_the_plan_names_all_that_is_missing_and_a_restore_back_recognises_the_or
     assert_equal(before, home.records())
     assert (home.counts(), {port["id"] for port in home.listed("ports")}) == (counts, ports)
 
+    assert "1 backed up, 1 deleted" in home.operator.zonegw_server(f"backup --project {home.project}")
     home.back_up_to(other)
     printed = other.operator.zonegw_server(f"{WHOLE} --dry-run --project {other.project}", 1)
     assert f"({original}): server {home.servers()[0]['id']} has replaced it" in printed

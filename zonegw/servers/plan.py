@@ -21,6 +21,7 @@ from zonegw.servers.backups import Backup, Series, is_nova_id
 from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, Cloud
 from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
 from zonegw.servers.details import Details
+from zonegw.servers.later import LaterBackups
 from zonegw.servers.matching import Map, Match, Matcher
 from zonegw.servers.networks.creating import NOUNS
 from zonegw.servers.networks.inventory import FUTURE_DEFAULT
@@ -68,7 +69,7 @@ class Existing:
 @dataclass
 class Item:
     """A server that has a backup to start from. Its outcome is READY if nothing is missing. `earlier` is the server
-    that an earlier run has begun."""
+    that an earlier run has begun. `details_s` is the time of the backup that has the details."""
 
     series: Series
     backup: Backup
@@ -77,6 +78,7 @@ class Item:
     match: Match = field(default_factory=Match)
     earlier: Existing | None = None
     details: Details | None = None
+    details_s: float = 0
 
     @property
     def ancestors(self) -> list[str]:
@@ -124,7 +126,7 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     if source is not backup:
         outcome.notes.append(f"its name, flavor and networks come from its backup of {_moment(source.created_s)}")
     outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"
-    return Item(series, backup, description, outcome, details=source.details())
+    return Item(series, backup, description, outcome, details=source.details(), details_s=source.created_s)
 
 
 def _recovery_point(
@@ -280,8 +282,9 @@ class Plan:
         found = backups.by_server(backups.listed(cloud, wanted.zone), self._providers)
         self._successors = _successors(found)
         self.remarks = list(without_effect(wanted, found))
+        by_project = {project: list(series) for project, series in groupby(found, lambda series: series.project)}
         for project, series in groupby(self._chosen(found), lambda one: one.project):
-            self._plan_project(project, list(series))
+            self._plan_project(project, list(series), LaterBackups(by_project[project], wanted.at_s))
 
     def _check_availability_zone(self, typed: str) -> None:
         zones = self._cloud.ask(NOVA, "GET", "os-availability-zone")["availabilityZoneInfo"]
@@ -317,7 +320,7 @@ class Plan:
             raise ConfigError(f"no server {typed!r:.80} has a backup from {self._wanted.zone}: --dry-run lists all")
         return found[0]
 
-    def _plan_project(self, project: str, chosen: list[Series]) -> None:
+    def _plan_project(self, project: str, chosen: list[Series], later_backups: LaterBackups) -> None:
         cloud, items = self._cloud, []
         for series in chosen:
             self.outcomes.append(outcome := Outcome(series.server, series.name() or "", cloud.name_of(project)))
@@ -325,6 +328,8 @@ class Plan:
                 outcome.end(LEFT_OUT, f"server {later.server} has replaced it; name its ID to restore it anyway")
             elif item := choose(series, self._wanted, self._can_read, outcome):
                 outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
+                if item.details and series.deleted_s() is None:  # a deleted server never had the later rules
+                    item.details = later_backups.applied_to(item.details, item.details_s)
                 items.append(item)
                 if item.description and item.description.has_data_elsewhere():
                     self.incomplete.append(outcome)

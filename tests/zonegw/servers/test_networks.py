@@ -10,11 +10,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.zonegw.servers.examples import ID, address, backup, server
+from tests.zonegw.servers.examples import ID, MONDAY_S, address, backup, server
 from tests.zonegw.servers.test_plan import flavor
+from zonegw.servers.backups import by_server
 from zonegw.servers.describing import details_of
-from zonegw.servers.description import Description, Flavor
+from zonegw.servers.description import Description, Flavor, properties_of
 from zonegw.servers.details import FORMAT, KeyPair, details_in, pieces_of
+from zonegw.servers.later import LaterBackups
 from zonegw.servers.matching import Map, Matcher, Offer
 from zonegw.servers.networks.firewall import beyond
 from zonegw.servers.networks.lacking import supply
@@ -172,3 +174,29 @@ def test_a_rule_is_covered_exactly_if_it_admits_no_further_packet():
     packets = {rule: admitted(rule) for rule in rules}
     for new, old in product(rules, rules):
         assert bool(beyond([new], [old])) == bool(packets[new] - packets[old]), (new, old)
+
+
+def after_a_later_backup(*changed, at_s=None):
+    pieces = pieces_of(DETAILS.holding(Topology([*SOURCE, *changed])))
+    described = properties_of(ID, "web", Description(FLAVOR, details=(FORMAT, len(pieces))), backup(1).created_s)
+    later = backup(1, properties={"instance_uuid": ID} | described | pieces)
+    return LaterBackups(by_server([later], []), at_s).applied_to(DETAILS, MONDAY_S)
+
+
+def test_a_group_has_the_rules_of_the_newest_backup_of_its_project():
+    changed = Group(id="www", name="www", rules=[Rule("ingress", "IPv4", "tcp", 443, 443, None, "lb")]), Group(id="lb")
+    assert after_a_later_backup() == after_a_later_backup(*changed, at_s=MONDAY_S) == DETAILS
+    details = after_a_later_backup(*changed)
+    supplied(prepared := Topology([PUBLIC]))
+    assert "also allows IPv4 tcp 80" in matched(prepared, details).exposures[0]
+    supplied(empty := Topology([PUBLIC]), details)
+    match = matched(empty, details)
+    assert match.missing == match.exposures == []
+    assert match.notes == ["security group 'www' has changed since its backup: the rules in a later backup apply"]
+
+
+def test_a_floating_ip_belongs_to_the_port_that_had_it_last():
+    supplied(target := Topology([PUBLIC]))
+    match = matched(target, after_a_later_backup(replace(SOURCE[-1], port_id="another")))
+    assert not match.wiring.floating
+    assert "has moved to another port" in match.notes[0]

@@ -125,6 +125,7 @@ class Matcher:
         twins = self._wire(match, details, self._map, server)
         for old, new in match.wiring.ports:
             comparison = Comparison(old, new, twins)
+            match.missing += comparison.missing()
             match.exposures += comparison.exposures()
             match.notes += () if match.wiring.missing else comparison.losses()
         if floating:

@@ -200,3 +200,17 @@ def test_a_floating_ip_belongs_to_the_port_that_had_it_last():
     match = matched(target, after_a_later_backup(replace(SOURCE[-1], port_id="another")))
     assert not match.wiring.floating
     assert "has moved to another port" in match.notes[0]
+
+
+def test_no_server_takes_the_group_default_before_it_has_its_rules():
+    old = Group(id="www", name="default", rules=[Rule("ingress", "IPv4", "tcp", 22, 22)])
+    details = DETAILS.holding(Topology([*SOURCE, old]))
+    target = Topology(
+        [
+            *(row for row in SOURCE if not isinstance(row, Group | Port)),
+            Group(id="fresh", name="default", is_untouched=True),
+        ]
+    )
+    assert matched(target, details, hosts=2).missing == ["security group 'default' with its old rules"]
+    supplied(target, details)
+    assert matched(target, details, hosts=2).missing == []

@@ -15,7 +15,7 @@ _SUBNET_SETTINGS = ("gateway_ip", "enable_dhcp", "dns_nameservers", "host_routes
 
 
 class Comparison:
-    """Both methods yield clauses about the server."""
+    """The methods yield clauses about the server."""
 
     def __init__(self, old: Port, new: Port, twins: Twins) -> None:
         self._old, self._new, self._twins = old, new, twins
@@ -57,6 +57,18 @@ class Comparison:
             yield f"{network.title} has {_REACH[reach]}, and had {_REACH[_reach(self._old_routers)]}"
         if len(floating := self._twins.target.floating_ips(new)) > len(self._twins.source.floating_ips(old)):
             yield f"{port} has the floating IP {listed([row.floating_ip_address for row in floating])}"
+
+    def missing(self) -> Iterator[str]:
+        """Once a port uses the group `default`, no later run may give that group its old rules."""
+        for group in self._old_groups:
+            twin = self._twins.find(Group, group.id)
+            if (
+                twin
+                and twin.is_untouched
+                and not self._twins.mapped(group)
+                and beyond(map(self._translated, group.rules), twin.rules)
+            ):
+                yield f"{twin.title} with its old rules"
 
     def losses(self) -> Iterator[str]:
         """All other differences."""

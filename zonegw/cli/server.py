@@ -271,7 +271,10 @@ def _prepared(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan:
     if arguments.dry_run or not any(lacking.resources for _, lacking in plan.lacking.values()):
         return plan, foreseen(cloud, plan)
     print("creating the networks and groups", file=sys.stderr, flush=True)
-    creations = prepare(cloud, plan, partial(Plan, cloud, wanted), arguments.parallel)
+    try:
+        creations = prepare(cloud, plan, partial(Plan, cloud, wanted), arguments.parallel)
+    except KeyboardInterrupt:
+        raise RuntimeError("interrupted: some networks and groups may exist; repeat the command to finish") from None
     return Plan(cloud, wanted, is_prepared=True), creations
 
 

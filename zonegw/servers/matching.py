@@ -203,7 +203,8 @@ class Matcher:
         twins = Twins(details.topology(), match.target, names.by_kind(), self._providers)
         match.wiring = self._ports.wire([twins.source.table(Port)[key] for key in details.ports], twins, server)
         for old, new in match.wiring.ports:
-            name = match.target.table(Network)[new.network_id].name
+            network = match.target.table(Network)[new.network_id]
+            name = network.name or network.identity
             known = " ".join(address for address in new.addresses if "/" not in address)
             match.labels.append(f"{name}={known}" if known else name)
             if lost := [address for address in old.addresses if address not in new.addresses]:

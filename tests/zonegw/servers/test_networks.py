@@ -214,3 +214,9 @@ def test_no_server_takes_the_group_default_before_it_has_its_rules():
     assert matched(target, details, hosts=2).missing == ["security group 'default' with its old rules"]
     supplied(target, details)
     assert matched(target, details, hosts=2).missing == []
+
+
+def test_a_network_without_a_name_is_shown_by_its_id():
+    details = DETAILS.holding(Topology([*SOURCE, Network(id="net")]))
+    supplied(target := Topology([PUBLIC]), details)
+    assert matched(target, details).labels == ["net=192.168.1.77"]

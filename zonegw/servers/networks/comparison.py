@@ -26,7 +26,8 @@ class Comparison:
         self._old_rules = [self._translated(rule) for group in self._old_groups for rule in group.rules]
         self._old_routers, self._routers = _routers(source, old), _routers(target, new)
         self._are_own = not (self._old_network.owner or self._network.owner)
-        self._port = f"its port {f'{new.id} ' * (new.id in target.table(Port))}in {self._network.name!r}"
+        name = self._network.name or self._network.identity
+        self._port = f"its port {f'{new.id} ' * (new.id in target.table(Port))}in {name!r}"
 
     def exposures(self) -> Iterator[str]:
         """What the new port allows beyond the old one."""

@@ -220,3 +220,19 @@ def test_a_network_without_a_name_is_shown_by_its_id():
     details = DETAILS.holding(Topology([*SOURCE, Network(id="net")]))
     supplied(target := Topology([PUBLIC]), details)
     assert matched(target, details).labels == ["net=192.168.1.77"]
+
+
+def with_a_second_network(name, router):
+    network, subnet = Network(id=name, name=name), Subnet(id=name, network_id=name, cidr="10.7.0.0/24")
+    link = Interface(id=name, router_id=router, subnet_id=name, address="10.7.0.1")
+    return DETAILS.holding(Topology([Router(id=router, name=router), *SOURCE, network, subnet, link]))
+
+
+def test_networks_that_were_separated_or_joined_after_the_preparation_are_reported():
+    joined, separated = with_a_second_network("stage", "router"), with_a_second_network("stage", "other")
+    supplied(target := Topology([PUBLIC]), joined)
+    assert matched(target, separated).exposures == [
+        "a router connects network 'private' to subnet 10.7.0.0/24, and did not before"
+    ]
+    supplied(target := Topology([PUBLIC]), separated)
+    assert matched(target, joined).notes == ["no router connects network 'private' to subnet 10.7.0.0/24 any longer"]

@@ -6,7 +6,19 @@ from msgspec.structs import replace
 
 from raftreg.service.typed_values import listed
 from zonegw.servers.networks.firewall import beyond, normal, worded
-from zonegw.servers.networks.topology import Group, Network, Pair, Port, Resource, Router, Rule, Topology, family
+from zonegw.servers.networks.topology import (
+    Group,
+    Interface,
+    Network,
+    Pair,
+    Port,
+    Resource,
+    Router,
+    Rule,
+    Subnet,
+    Topology,
+    family,
+)
 from zonegw.servers.networks.twins import Twins
 
 _RULES_SHOWN_MAX = 20
@@ -56,6 +68,8 @@ class Comparison:
             yield f"{network.title} is open to more projects or hosts than {self._old_network.name!r} was"
         if self._are_own and (reach := _reach(self._routers)) > _reach(self._old_routers):
             yield f"{network.title} has {_REACH[reach]}, and had {_REACH[_reach(self._old_routers)]}"
+        if gained := self._rerouted(is_gained=True):
+            yield f"a router connects {network.title} to {listed(gained)}, and did not before"
         if len(floating := self._twins.target.floating_ips(new)) > len(self._twins.source.floating_ips(old)):
             yield f"{port} has the floating IP {listed([row.floating_ip_address for row in floating])}"
 
@@ -127,10 +141,21 @@ class Comparison:
             yield f"{new.title} has {_REACH[reach]}, and had {_REACH[_reach(self._old_routers)]}"
         elif len(self._routers) < len(self._old_routers):
             yield f"{new.title} has fewer routers than before"
+        if lost := self._rerouted(is_gained=False):
+            yield f"no router connects {new.title} to {listed(lost)} any longer"
         for router in self._old_routers:
             yield from _lost(router.title, router, twins.find(Router, router.id))
             if routes := {*router.routes} - {route for other in self._routers for route in other.routes}:
                 yield f"{router.title} lacks its routes to {listed(sorted(route.destination for route in routes))}"
+
+    def _rerouted(self, *, is_gained: bool) -> list[str]:
+        """The titles of the subnets that both zones have, and that the port's routers have gained, or else lost."""
+        if not (self._are_own and self._old_routers and self._routers):
+            return []
+        twins = self._twins
+        before, now = _attached(twins.source, self._old_routers), _attached(twins.target, self._routers)
+        candidates = (subnet for subnet in twins.source.all(Subnet) if (subnet.id in before) != is_gained)
+        return sorted(old.title for old in candidates if (twin := twins.subnet(old)) and (twin.id in now) == is_gained)
 
     def _translated(self, rule: Rule) -> Rule:
         twin = self._twins.find(Group, rule.remote_group_id) if rule.remote_group_id else None
@@ -154,6 +179,12 @@ def _worded_pairs(pairs: Iterable[Pair]) -> str:
 
 def _routers(topology: Topology, port: Port) -> list[Router]:
     return topology.routers(port.network_id, (address.partition("/")[0] for address in port.addresses))
+
+
+def _attached(topology: Topology, routers: list[Router]) -> set[str]:
+    """The IDs of the routers' subnets."""
+    keys = {router.id for router in routers}
+    return {link.subnet_id for link in topology.all(Interface) if link.router_id in keys}
 
 
 def _reach(routers: list[Router]) -> int:

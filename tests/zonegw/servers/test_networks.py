@@ -236,3 +236,9 @@ def test_networks_that_were_separated_or_joined_after_the_preparation_are_report
     ]
     supplied(target := Topology([PUBLIC]), separated)
     assert matched(target, joined).notes == ["no router connects network 'private' to subnet 10.7.0.0/24 any longer"]
+
+
+def test_the_plan_foresees_that_a_prepared_router_has_an_overlapping_subnet():
+    supplied(target := Topology([PUBLIC]), with_a_second_network("old", "router"))
+    (missing,) = supplied(target, with_a_second_network("rebuilt", "router")).missing
+    assert "detach network 'old', which overlaps" in missing

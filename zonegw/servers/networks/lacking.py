@@ -145,7 +145,19 @@ class _Supply:
         router = self._twins.require(Router, old.id)
         for link, subnet in unserved:
             if router and (router.origin or subnet.origin):
-                self._add(planned(link, router_id=router.id, subnet_id=subnet.id))
+                with self._noting_missing():
+                    self._check_overlap(router, subnet)
+                    self._add(planned(link, router_id=router.id, subnet_id=subnet.id))
+
+    def _check_overlap(self, router: Router, subnet: Subnet) -> None:
+        """A prepared router may still have the subnet of a network that the tenant has since replaced."""
+        for link in (link for link in self._target.all(Interface) if link.router_id == router.id):
+            other = self._target.table(Subnet)[link.subnet_id]
+            if other.id != subnet.id and ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
+                network = self._target.table(Network)[other.network_id]
+                raise NoTwin(
+                    f"an interface of {router.title} in {subnet.title} (detach {network.title}, which overlaps)"
+                )
 
     def _is_free(self, subnet: Subnet, link: Interface) -> bool:
         """A killed run may have left the interface's own port."""

@@ -61,7 +61,7 @@ def build_elaborate(home):
     return server
 
 
-def test_the_plan_names_all_that_is_missing_and_a_restore_back_recognises_the_original(cloud):
+def test_the_plan_names_all_that_is_missing_and_a_restore_back_recognises_the_original(cloud, tmp_path):
     home, other = tenants(cloud)
     other.public()
     original = build_elaborate(home)
@@ -87,7 +87,12 @@ def test_the_plan_names_all_that_is_missing_and_a_restore_back_recognises_the_or
     cloud.raftreg(f"rule set back --property image_type=backup --from {OTHER} --to {HOME}")
     other.back_up_to(home)
     back, ports = WHOLE.replace(HOME, OTHER), {port["id"] for port in home.listed("ports")}
-    assert f"its original {original} still exists" in home.run(back, 1)["web"]["reason"]
+    reason = home.run(back, 1)["web"]["reason"]
+    assert f"its original {original} still exists" in reason
+    assert reason.endswith("or keep it instead"), reason
+    (tmp_path / "map.toml").write_text('[networks]\napp = "ap"')
+    reason = home.run(f"{back} --dry-run --map {tmp_path}/map.toml", 1)["web"]["reason"]
+    assert "before you delete it, see to this: missing: network 'ap' (the map's choice" in reason, reason
     assert home.counts() == counts
     delete(home.operator, original)
     assert home.run(back)["web"]["notes"] == []

@@ -69,7 +69,8 @@ class Existing:
 @dataclass
 class Item:
     """A server that has a backup to start from. Its outcome is READY if nothing is missing. `earlier` is the server
-    that an earlier run has begun. `details_s` is the time of the backup that has the details."""
+    that an earlier run has begun. `details_s` is the time of the backup that has the details. `original` is the
+    ID of an ancestor that still exists in this zone."""
 
     series: Series
     backup: Backup
@@ -79,6 +80,7 @@ class Item:
     earlier: Existing | None = None
     details: Details | None = None
     details_s: float = 0
+    original: str | None = None
 
     @property
     def ancestors(self) -> list[str]:
@@ -378,14 +380,8 @@ class Plan:
             originals = [
                 server for old in item.ancestors for key in (old, RESTORED_FROM + old) for server in known.get(key, ())
             ]
-            if originals and not item.earlier:
-                item.outcome.end(
-                    FAILED,
-                    f"its original {originals[0].id} still exists here, without the data from {self._wanted.zone}: "
-                    "delete that server and repeat the command, or keep it instead",
-                )
-            else:
-                to_build.append(item)
+            item.original = originals[0].id if originals and not item.earlier else None
+            to_build.append(item)
         return to_build
 
     def _match(self, project: str, items: list[Item]) -> None:
@@ -400,6 +396,7 @@ class Plan:
         )
         for item in items:
             description, server = item.description, item.earlier.id if item.earlier else item.outcome.new_server
+            server = item.original or server  # whose ports and host will be free
             if description is None:
                 item.match = matcher.undescribed(item.backup, wanted.flavor, wanted.network, server)
             elif item.details is None:
@@ -412,7 +409,9 @@ class Plan:
             item.outcome.floating_ips = [
                 {"old": old.floating_ip_address, "new": None} for old, _ in item.match.wiring.floating
             ]
-            if item.outcome.result != EXISTS:
+            if item.original:
+                self._judge_beside_original(item)
+            elif item.outcome.result != EXISTS:
                 self._judge(item, room)
             elif wanted.floating_ips and item.details and item.details.topology().all(FloatingIp):
                 self._judge_existing(item)
@@ -464,6 +463,15 @@ class Plan:
         reasons = self._objections(item, match.missing + _take_quota(room, needs))
         is_refused = match.missing or (match.exposures and not (self._wanted.accept_exposure or is_drill))
         outcome.end(FAILED if is_refused else READY, "; ".join(reasons))
+
+    def _judge_beside_original(self, item: Item) -> None:
+        """The operator must know all other obstacles before deleting the original."""
+        advice = "delete that server and repeat the command, or keep it instead"
+        if reasons := self._objections(item, item.match.missing):
+            advice = f"before you delete it, see to this: {'; '.join(reasons)}"
+        item.outcome.floating_ips = []
+        problem = f"its original {item.original} still exists here, without the data from {self._wanted.zone}"
+        item.outcome.end(FAILED, f"{problem}: {advice}")
 
     def _judge_existing(self, item: Item) -> None:
         wiring = item.match.wiring

@@ -32,7 +32,7 @@ class Wiring:
             self.missing.append(str(error))
             return None
         if found and found.is_unfinished:
-            self.missing.append(f"the rest of {found.title}, which --create-networks has begun")
+            self.missing.append(f"a part of {found.title} (repeat the command with --create-networks)")
         return found
 
 

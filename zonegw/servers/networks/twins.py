@@ -47,7 +47,7 @@ class Twins:
         if found:
             raise NoTwin(f"the choice among {len(found)} {old.kind}s {name or old.name!r}")
         if name:
-            raise NoTwin(f"{old.kind} {name!r}")
+            raise NoTwin(f"{old.kind} {name!r} (the map's choice for {old.name or old.id!r})")
         needs_admin = isinstance(old, Network) and (old.is_external or "*" in old.shared_with)
         raise NoTwin(old.title + self._hint(old), is_creatable=not (old.owner or needs_admin))
 

@@ -20,8 +20,6 @@ Decoded = TypeVar("Decoded")
 _SMALL_BYTES = 16 * 1024
 # How much longer than a body took others have the event loop before the next one of the same caller.
 _PAUSE = 4
-# Bodies that are smaller together need no pause in between, so batches of writes can share a commit.
-_TURN_BYTES = 64 * 1024
 
 
 def arrived(request: web.Request) -> bytes | None:
@@ -33,38 +31,20 @@ def arrived(request: web.Request) -> bytes | None:
     return request._read_bytes
 
 
-class _Place(asyncio.Lock):
-    """Held while a caller decodes or pauses."""
-
-    _bytes, _used_s = 0, 0.0  # of the bodies whose pause is not over
-
-    def leave(self, size_bytes: int, used_s: float) -> None:
-        self._bytes, self._used_s = self._bytes + size_bytes, self._used_s + used_s
-        must_pause = self._bytes >= _TURN_BYTES
-        asyncio.get_running_loop().call_later(_PAUSE * self._used_s, self._paused, size_bytes, used_s, must_pause)
-        if not must_pause:
-            self.release()
-
-    def _paused(self, size_bytes: int, used_s: float, is_held: bool) -> None:
-        self._bytes, self._used_s = self._bytes - size_bytes, self._used_s - used_s
-        if is_held:
-            self.release()
-
-
 class Decoding:
     """The large bodies of all callers."""
 
     def __init__(self) -> None:
-        self._places: WeakValueDictionary[str, _Place] = WeakValueDictionary()
+        self._places: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def decoded(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
         """Decode a body when it is the caller's turn. Raises what `decode` raises."""
         if len(body) <= _SMALL_BYTES:
             return decode(body)
-        place = self._places.setdefault(caller, _Place())
+        place = self._places.setdefault(caller, asyncio.Lock())
         await place.acquire()
         began = time.thread_time()
         try:
             return decode(body)
         finally:
-            place.leave(len(body), time.thread_time() - began)
+            asyncio.get_running_loop().call_later(_PAUSE * (time.thread_time() - began), place.release)

@@ -35,14 +35,3 @@ async def test_a_body_that_can_not_be_decoded_does_not_block_the_next_one() -> N
         with pytest.raises(UnicodeDecodeError):
             await decoding.decoded("a", b"\xff" * 100_000, bytes.decode)
     assert await decoding.decoded("a", LARGE, len) == len(LARGE)
-
-
-async def test_a_few_medium_bodies_share_a_turn() -> None:
-    decoding, order = Decoding(), []
-    await asyncio.gather(
-        *(
-            decoding.decoded(caller, caller.encode() * 20_000, lambda body: order.append(body[0]))
-            for caller in "aaaaaab"
-        )
-    )
-    assert bytes(order) == b"aaaabaa"

@@ -59,6 +59,7 @@ class Predecessors:
             cache,
         )
         self._version: object = None
+        self._has_names: tuple[object, bool] = None, True  # at that version of the store; it saves each GET a scan
         self._stand_ins: dict[str, StandIn] = {}
 
     def prefetches(self, txn: Txn) -> bool:
@@ -129,7 +130,10 @@ class Predecessors:
 
     def find(self, who: Identity, uuid: str) -> Image | None:
         """Services find a deleted predecessor too: they may ask with their own account for a tenant's choice."""
-        if not former_names.rows(read := self._store.committed(), uuid):
+        read = self._store.committed()
+        if (version := self._store.version()) != self._has_names[0]:
+            self._has_names = version, former_names.exist(read)
+        if not (self._has_names[1] and former_names.rows(read, uuid)):
             return None
         is_for_service = who.is_service and self._catalogue.shared(read, uuid) is None
         stand_in = (self._all() if is_for_service else self.stand_ins(who)).get(uuid)

@@ -49,6 +49,10 @@ def remove(txn: Txn, row: FormerName) -> None:
     txn.delete("meta", key_of(row["uuid"], row["name"]))
 
 
+def exist(txn: Txn) -> bool:
+    return any(txn.scan("meta", _ROWS, listing.successor(_ROWS)))
+
+
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     """Those of one image, or all."""
     prefix, found = _ROWS + uuid.encode(), []

@@ -184,7 +184,8 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__applyLogEntries(self) -> bool:
         # After True, a leader would send its commit index at once. `tick` leaves that to the next one.
-        super()._SyncObj__applyLogEntries()
+        if self.is_leader or not self._journal.dirty:  # else see `apply_committed`
+            super()._SyncObj__applyLogEntries()
         return False
 
     def _SyncObj__connectedToAnyone(self) -> bool:
@@ -367,6 +368,11 @@ class Core(SyncObj):  # type: ignore[misc]
             self._SyncObj__newAppendEntriesTime = min(sends_at, self.notices.committed())
             return self.notices.due_at is None
         return False
+
+    def apply_committed(self) -> None:
+        """A follower's `tick` applies nothing while new entries wait for its disk: the leader should get their
+        acknowledgement first. Call this after it was sent."""
+        super()._SyncObj__applyLogEntries()
 
     def sends_at(self) -> float:
         """After this time a leader's tick sends append_entries, also without new entries."""

@@ -3,7 +3,8 @@
 The owner calls `tick` whenever frames, proposals or reads wait, and at least once per timer period. One tick is:
 
     deliver all frames -> pre-vote -> pysyncobj's tick -> send a leader's append_entries
-    -> one durable commit, if log, term or vote changed -> send the other messages -> complete proposals and reads
+    -> one durable commit, if log, term or vote changed -> send the other messages
+    -> a follower that has stored entries applies now -> complete proposals and reads
 
 Nothing that promises durability (an acknowledgement, a vote, an answer to a client) is sent before its transaction is
 committed. Any exception on the way is fatal: the process stops, since its log may differ from its disk.
@@ -338,8 +339,17 @@ class RaftNode:
         if appended or self.store.commit_wanted or (housekeeping and self._applied_lags_on_disk()):
             self._commit()
         self._mailbox.release()
+        if appended and not self.core.is_leader:
+            self._apply_after_acknowledgement()
         self._complete()
         return (announces if self.others else appended) or self.reads.need_round
+
+    def _apply_after_acknowledgement(self) -> None:
+        self.core.apply_committed()
+        self.reads.confirm()
+        if self.store.commit_wanted:
+            self._commit()
+        self._mailbox.release()
 
     def _keep_house(self) -> None:
         self._compact()

@@ -43,3 +43,11 @@ def test_a_read_at_a_follower_does_not_wait_for_the_announcement(make_cluster):
     cluster.pump(step=0)
     assert indexes == [cluster.nodes["B"].applied]
     assert cluster.values("B") == [*"xy"]
+
+
+def test_a_follower_acknowledges_an_entry_before_it_applies_the_previous_one(make_cluster):
+    cluster, applied_at_commit = led(make_cluster), []
+    commit(cluster, "x"), commit(cluster, "y")
+    cluster.nodes["B"].on_commit(lambda _seconds: applied_at_commit.append(cluster.values("B")))
+    commit(cluster, "z")
+    assert (applied_at_commit, cluster.values("B")) == ([["x"]], ["x", "y"])

@@ -13,7 +13,7 @@ from raftreg.raft.clock import now
 # Of `tick_s`: by default 2.5 ms, in which a client in the same network gets its response and sends the next request.
 _WAIT_FRACTION = 0.25
 # A few commands. Followers should apply a larger entry while the leader collects the next one.
-_SMALL_ENTRY_BYTES = 1024
+SMALL_ENTRY_BYTES = 1024
 
 
 class CommitNotices:
@@ -26,7 +26,7 @@ class CommitNotices:
         self.due_at: float | None = None
 
     def appended(self, size_bytes: int) -> None:
-        self._expects_entry = size_bytes <= _SMALL_ENTRY_BYTES and now() < self._expected_until
+        self._expects_entry = size_bytes <= SMALL_ENTRY_BYTES and now() < self._expected_until
 
     def committed(self) -> float:
         """The commit index has risen. Returns the time after which it must be sent; 0: at once."""

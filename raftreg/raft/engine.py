@@ -21,7 +21,7 @@ from pysyncobj.transport import Transport
 
 from raftreg.config import APPEND_BATCH_BYTES, ENTRY_BYTES_MAX, Timing
 from raftreg.raft.clock import now
-from raftreg.raft.commit_notices import CommitNotices
+from raftreg.raft.commit_notices import SMALL_ENTRY_BYTES, CommitNotices
 from raftreg.raft.journal import MEMBERS, Journal
 from raftreg.raft.pace import Pace
 from raftreg.raft.snapshots import Snapshots
@@ -184,7 +184,8 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__applyLogEntries(self) -> bool:
         # After True, a leader would send its commit index at once. `tick` leaves that to the next one.
-        if self.is_leader or not self._journal.dirty:  # else see `apply_committed`
+        acknowledges_first = self._journal.dirty and len(self._journal[-1].command) <= SMALL_ENTRY_BYTES
+        if self.is_leader or not acknowledges_first:  # else see `apply_committed`
             super()._SyncObj__applyLogEntries()
         return False
 
@@ -370,7 +371,7 @@ class Core(SyncObj):  # type: ignore[misc]
         return False
 
     def apply_committed(self) -> None:
-        """A follower's `tick` applies nothing while new entries wait for its disk: the leader should get their
+        """A follower's `tick` applies nothing while a small entry waits for its disk: the leader should get the
         acknowledgement first. Call this after it was sent."""
         super()._SyncObj__applyLogEntries()
 

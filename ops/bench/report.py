@@ -171,7 +171,7 @@ def write(figures: Figures, run: str, page: Path = RESULTS) -> None:
 
     The page states the present: targets and the comparison with an earlier release are only shown on the screen.
     """
-    figures = _without(figures, BASELINE)
+    figures, run = _without(figures, BASELINE), re.sub(r" ?--baseline[ =]\w+", "", run)
     if figures.costs:
         before, after = around_generated(page, BEGIN_BACKUPS)
         # The page names one commit, which is that of the other part.

@@ -324,6 +324,7 @@ class RaftNode:
         self.snapshots.begin_tick()
         announces = self.core.tick()
         self.transport.end_tick()
+        self._compact()
         self.reads.confirm()
         if housekeeping:
             self._keep_house()
@@ -352,7 +353,6 @@ class RaftNode:
         self._mailbox.release()
 
     def _keep_house(self) -> None:
-        self._compact()
         if self.is_leader and self.membership_changes.none_pending():
             self.recovery.tell_goals(self.reads.echoed)
         self._finish_recovery()

@@ -93,6 +93,9 @@ class Registry:
         for name in list(self._stacks):
             await self.stop(name)
 
+    async def is_linked(self) -> bool:
+        return all(peer.raft.is_connected(other) for peer in self.peers.values() for other in peer.raft.others)
+
     async def leader(self) -> str:
         """Wait for a leader that has applied an entry of its term. Returns its name."""
         async with asyncio.timeout(READY_S):
@@ -184,12 +187,13 @@ async def registry(
     api_tls: bool = True,
     level: int = 1,
 ) -> AsyncIterator[Registry]:
-    """A running cluster with a leader. Each letter of `names` is a peer."""
+    """A running cluster with a leader and all links. Each letter of `names` is a peer."""
     cluster = Registry(directory / "cluster", names, limits, api_tls, level)
     try:
         for name in names:
             await cluster.start(name)
         await cluster.leader()
+        await until(cluster.is_linked)
         yield cluster
     finally:
         await cluster.stop_all()

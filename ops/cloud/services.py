@@ -26,8 +26,10 @@ class Service(Machine):
         stack.callback((port := Reservation()).release)
         self.address, self.url = port.address, f"http://{port.address}"
         log_prefix = f"{site.logs}/{site.zone}-{name}"
-        # Neutron elects its first worker by a file in TMPDIR, whose name is the same in each PID namespace.
-        env = {"PYTHONPATH": str(self._modules), "TMPDIR": str(directory), "XDG_CACHE_HOME": str(directory)}
+        env = {"PYTHONPATH": str(self._modules), "XDG_CACHE_HOME": str(directory)}
+        # Neutron elects its first worker by a file in TMPDIR, whose name is the same in each PID namespace. For
+        # Cinder's sockets, this path may be too long.
+        env |= {"TMPDIR": str(directory)} if name == "neutron" else {}
         command = [*wrapper, *serve_command(name, directory, port.address, log_prefix)]
         super().__init__(f"{site.zone}-{name}", command, log=Path(f"{log_prefix}.log"), env=env)
         stack.callback(self.kill)

@@ -123,7 +123,7 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
             wrk.find()
         await _compare(plan, figures, ours, others, targets.GATEWAY)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
-    what = f"processor time of a GET ÷ {empty_server.NAME}"
+    what = f"CPU time of a GET ÷ {empty_server.NAME}"
     ratios = [one.ratio(empty_server.NAME, "cpu_us") for one in figures.comparisons if one.work == load.GET]
     figures.targets += [Target(what, ratio, targets.GET_CPU_TO_EMPTY_MAX, False) for ratio in ratios]
 

@@ -157,6 +157,24 @@ def test_a_server_that_would_be_more_exposed_is_refused_until_the_operator_accep
     assert other.listed("security-groups") == groups
 
 
+def test_a_server_gets_no_rule_that_its_group_gained_after_its_backup(cloud):
+    home, other = tenants(cloud)
+    network, group = home.network("app", "10.1.0.0/24"), home.group("web", 443)
+    ports = {name: home.port(network, security_groups=[group]) for name in ("leaving", "staying")}
+    for name, port in ports.items():
+        home.build(name, port)
+    home.back_up_to(other)
+    home.neutron(f"ports/{ports['leaving']['port']}", {"port": {"security_groups": []}}, "PUT")
+    home.allow(group, protocol="tcp", port_range_min=22, port_range_max=22)
+    home.back_up_to(other, "staying")
+    exposures = {name: row["exposures"] for name, row in other.run(WHOLE, 1).items()}
+    assert exposures == {
+        "leaving": ["security group 'web' also allows IPv4 tcp 22 from anywhere since its backup"],
+        "staying": [],
+    }
+    assert_equal({"staying": home.records()["staying"]}, other.records())
+
+
 def rewrite(home, other, image, change):
     """Edit the details of a backup as its tenant can."""
     path = f"/v2/images/{image}"

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from zonegw.servers.backups import Series
 from zonegw.servers.details import Details
+from zonegw.servers.networks.firewall import beyond, worded
 from zonegw.servers.networks.topology import FloatingIp, Group, Port, R, Resource, Topology
 
 
@@ -50,6 +51,19 @@ class LaterBackups:
         for resource in old.all(kind):
             if self._seen_s.get((kind, resource.id), created_s) > created_s:
                 yield resource, self._latest.table(kind)[resource.id]
+
+
+def added_exposures(own: Details, updated: Details) -> Iterator[str]:
+    """What the later rules allow beyond those in the server's own backup. It may have left the group before."""
+    old, new = own.topology(), updated.topology().table(Group)
+    for port in (old.table(Port)[key] for key in own.ports):
+        groups = [old.table(Group)[key] for key in port.security_groups]
+        for later in (new[group.id] for group in groups):
+            if more := beyond(later.rules, (rule for group in groups for rule in group.rules)):
+                yield f"{later.title} also allows {worded(more, new)} since its backup"
+        yield from (
+            f"{group.title} is stateful, and was not" for group in groups if new[group.id].stateful > group.stateful
+        )
 
 
 def _newest_details(project: Iterable[Series], at_s: float | None) -> Iterator[tuple[float, Details]]:

@@ -21,7 +21,7 @@ from zonegw.servers.backups import Backup, Series, is_nova_id
 from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, Cloud
 from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
 from zonegw.servers.details import Details
-from zonegw.servers.later import LaterBackups
+from zonegw.servers.later import LaterBackups, added_exposures
 from zonegw.servers.matching import Map, Match, Matcher
 from zonegw.servers.networks.creating import NOUNS
 from zonegw.servers.networks.inventory import FUTURE_DEFAULT
@@ -81,6 +81,7 @@ class Item:
     details: Details | None = None
     details_s: float = 0
     original: str | None = None
+    later_exposures: list[str] = field(default_factory=list)
 
     @property
     def ancestors(self) -> list[str]:
@@ -331,7 +332,8 @@ class Plan:
             elif item := choose(series, self._wanted, self._can_read, outcome):
                 outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
                 if item.details and series.deleted_s() is None:  # a deleted server never had the later rules
-                    item.details = later_backups.applied_to(item.details, item.details_s)
+                    own, item.details = item.details, later_backups.applied_to(item.details, item.details_s)
+                    item.later_exposures = list(added_exposures(own, item.details))
                 items.append(item)
                 if item.description and item.description.has_data_elsewhere():
                     self.incomplete.append(outcome)
@@ -406,6 +408,7 @@ class Plan:
                     item.backup, description.flavor, item.details, server, floating=wanted.floating_ips
                 )
             item.match.missing += missing.get(item.series.server, ())
+            item.match.exposures += item.later_exposures
             item.outcome.floating_ips = [
                 {"old": old.floating_ip_address, "new": None} for old, _ in item.match.wiring.floating
             ]

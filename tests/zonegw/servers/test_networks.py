@@ -16,7 +16,7 @@ from zonegw.servers.backups import by_server
 from zonegw.servers.describing import details_of
 from zonegw.servers.description import Description, Flavor, properties_of
 from zonegw.servers.details import FORMAT, KeyPair, details_in, pieces_of
-from zonegw.servers.later import LaterBackups
+from zonegw.servers.later import LaterBackups, added_exposures
 from zonegw.servers.matching import Map, Matcher, Offer
 from zonegw.servers.networks.firewall import beyond
 from zonegw.servers.networks.lacking import supply
@@ -193,6 +193,14 @@ def test_a_group_has_the_rules_of_the_newest_backup_of_its_project():
     match = matched(empty, details)
     assert match.missing == match.exposures == []
     assert match.notes == ["security group 'www' has changed since its backup: the rules in a later backup apply"]
+
+
+def test_a_rule_that_was_added_after_a_servers_backup_is_an_exposure_and_a_removed_one_is_none():
+    wider = after_a_later_backup(Group(id="www", name="www", rules=[Rule("ingress", "IPv4", "tcp", 22, 22)]))
+    assert list(added_exposures(DETAILS, wider)) == [
+        "security group 'www' also allows IPv4 tcp 22 from anywhere since its backup"
+    ]
+    assert not list(added_exposures(DETAILS, after_a_later_backup(Group(id="www", name="www"))))
 
 
 def test_a_floating_ip_belongs_to_the_port_that_had_it_last():

@@ -21,7 +21,6 @@ from zonegw.servers.networks.topology import (
 )
 from zonegw.servers.networks.twins import Twins
 
-_RULES_SHOWN_MAX = 20
 _REACH = ("no router", "a router without a gateway", "a router with a gateway", "a router with a gateway without SNAT")
 _SUBNET_SETTINGS = ("gateway_ip", "enable_dhcp", "dns_nameservers", "host_routes", "ipv6_address_mode", "ipv6_ra_mode")
 
@@ -162,10 +161,7 @@ class Comparison:
         return replace(rule, remote_group_id=twin.id) if twin else rule
 
     def _worded(self, rules: list[Rule]) -> str:
-        groups = self._twins.source.table(Group) | self._twins.target.table(Group)
-        words = [worded(rule, rule.remote_group_id and groups[rule.remote_group_id].title) for rule in rules]
-        rest = len(words) - _RULES_SHOWN_MAX
-        return listed(words[:_RULES_SHOWN_MAX] + [f"{rest} more"] * (rest > 0))
+        return worded(rules, self._twins.source.table(Group) | self._twins.target.table(Group))
 
 
 def _lost(title: str, old: Resource, new: Resource | None) -> Iterator[str]:

@@ -1,12 +1,13 @@
 """Compares the rules of security groups. In doubt, a rule counts as allowing more."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from zonegw.servers.networks.topology import Rule
+from raftreg.service.typed_values import listed
+from zonegw.servers.networks.topology import Group, Rule
 
 _PROTOCOLS = {
     "0": None, "ip": None, "any": None, "1": "icmp", "6": "tcp", "17": "udp", "47": "gre", "50": "esp", "51": "ah",
@@ -14,6 +15,7 @@ _PROTOCOLS = {
 }  # fmt: skip
 _ICMP = ("icmp", "ipv6-icmp")
 _ALL_PORTS = 1, 65535
+_RULES_SHOWN_MAX = 20
 _parsed = lru_cache(4096)(ip_network)
 
 
@@ -55,7 +57,14 @@ def _covers_remote(wide: Rule, rule: Rule) -> bool:
     return not wide.remote_ip_prefix and wide.remote_group_id in (None, rule.remote_group_id)
 
 
-def worded(rule: Rule, remote_group: str | None) -> str:
+def worded(rules: list[Rule], groups: Mapping[str, Group]) -> str:
+    """`groups` has the rules' remote groups."""
+    words = [_worded(rule, rule.remote_group_id and groups[rule.remote_group_id].title) for rule in rules]
+    rest = len(words) - _RULES_SHOWN_MAX
+    return listed(words[:_RULES_SHOWN_MAX] + [f"{rest} more"] * (rest > 0))
+
+
+def _worded(rule: Rule, remote_group: str | None) -> str:
     """Such as `IPv4 tcp 22 from anywhere`."""
     ports = [str(port) for port in (rule.port_range_min, rule.port_range_max) if port is not None]
     numbers = "/".join(ports) if rule.protocol in _ICMP else "-".join(dict.fromkeys(ports))

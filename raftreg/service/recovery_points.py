@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import datetime
 import re
+from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from typing import Any, Generic, Literal, TypeVar
 
 import msgspec
 
-from raftreg.service import server_description
+from raftreg.service import server_description, server_disks
 from raftreg.service.server_description import DELETED, DESCRIBED
 
 LEVEL = 6
@@ -26,8 +27,7 @@ LEVEL = 6
 SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"
 """Replaces the creation time in the order of backups. A gateway sets it once its clock has gone back; tenants can't."""
-DISK = "server_disk"
-"""Such as `2/3`: the second of three backups with the same description. Without it, a backup is the only disk."""
+DISK = server_disks.DISK
 ORDER_FORM, DISK_FORM = re.compile("[0-9]{1,18}"), re.compile("[1-9][0-9]?/[1-9][0-9]?")
 
 Image = Mapping[str, Any]
@@ -75,9 +75,11 @@ def claimed_server(image: Image) -> Server | None:
 def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:
     """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
     fields = {"order": properties[ORDER]} if ORDER_FORM.fullmatch(properties.get(ORDER, "")) else {}
-    is_of_several = DISK_FORM.fullmatch(properties.get(DISK, ""))
-    if is_of_several and properties[DISK] != "1/1" and server_description.is_current(properties, created_us / 1e6):
-        fields |= {"point": properties[DESCRIBED].rpartition(" ")[2], "disk": properties[DISK]}
+    disk, point = properties.get(DISK, ""), properties.get(server_disks.POINT, "")
+    if DISK_FORM.fullmatch(disk) and server_description.is_current(properties, created_us / 1e6):
+        has_point = server_description.time_in(point, properties["instance_uuid"]) is not None
+        if has_point or disk != "1/1":
+            fields |= {"point": (point if has_point else properties[DESCRIBED]).rpartition(" ")[2], "disk": disk}
     return fields
 
 
@@ -172,6 +174,12 @@ class Backup(msgspec.Struct, kw_only=True):
         return self.created_us / 1e6
 
     @property
+    def taken_s(self) -> float:
+        """When the disk had these data. A volume may be uploaded hours after its snapshot."""
+        snapshot_s = server_description.time_in(f"{self.server} {self.point}", self.server)
+        return min(self.created_s, snapshot_s or self.created_s)
+
+    @property
     def is_trusted(self) -> bool:
         """Any tenant can make an image that claims to be a backup of another project's server."""
         return self.by_admin or self.owner == self.project
@@ -218,6 +226,11 @@ class RecoveryPoint(Generic[B]):
         return self.backups[0]
 
     @property
+    def taken_s(self) -> float:
+        """The time from which its age counts."""
+        return min(backup.taken_s for backup in self.backups)
+
+    @property
     def flaw(self) -> Flaw | None:
         """Why it restores no server, wherever its data are."""
         count = len(self.backups)
@@ -239,15 +252,19 @@ class RecoveryPoint(Generic[B]):
 def recovery_points(backups: Iterable[B]) -> Iterator[RecoveryPoint[B]]:
     """Group one server's backups, which come with the newest first. So do the points, but incomplete ones come last.
 
-    It reads no further than needed.
+    It reads no further than needed. Of two backups of one disk in a point, the older begins another point.
     """
-    begun: dict[str, list[B]] = {}
+    begun: dict[tuple[str, str], list[list[B]]] = {}
     for backup in backups:
-        name = backup.point or backup.id
-        begun[name] = sorted([*begun.get(name, ()), backup], key=lambda part: int(part.disk.partition("/")[0]))
-        if RecoveryPoint(begun[name]).flaw != "incomplete":
-            yield RecoveryPoint(begun.pop(name))
-    yield from map(RecoveryPoint, begun.values())
+        groups = begun.setdefault((backup.point or backup.id, backup.disk.partition("/")[2]), [])
+        group = next((group for group in groups if all(part.disk != backup.disk for part in group)), [])
+        if not group:
+            groups.append(group)
+        insort(group, backup, key=lambda part: int(part.disk.partition("/")[0]))
+        if RecoveryPoint(group).flaw != "incomplete":
+            groups.remove(group)
+            yield RecoveryPoint(group)
+    yield from (RecoveryPoint(group) for groups in begun.values() for group in groups)
 
 
 def choose(backups: Iterable[B], can_read: Callable[[str], bool]) -> RecoveryPoint[B] | None:
@@ -255,6 +272,5 @@ def choose(backups: Iterable[B], can_read: Callable[[str], bool]) -> RecoveryPoi
 
     `backups` are those that were made in the server's zone, the newest first.
     """
-    return next(
-        (point for point in recovery_points(backups) if not point.flaw and any(map(can_read, point.zones))), None
-    )
+    points = recovery_points(backup for backup in backups if any(map(can_read, RecoveryPoint([backup]).zones)))
+    return next((point for point in points if not point.flaw and any(map(can_read, point.zones))), None)

@@ -8,6 +8,7 @@ from typing import ClassVar
 from zonegw.blobs import keys
 from zonegw.blobs.ingest import check_size, data_attributes
 from zonegw.blobs.steps import Step
+from zonegw.data import completeness
 from zonegw.errors import BadRequest, Conflict
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -31,6 +32,7 @@ async def take(images: Images, step: Adopt) -> None:
             position = max(pending, default=0)
         else:
             _check(image)
+            completeness.check_stated_size(image, placed["size"])
             check_size(placed["size"] or 0, images.limits)
             images.quotas.check_size(txn, image["owner"], placed["size"] or 0)
             changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))

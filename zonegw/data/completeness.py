@@ -3,6 +3,7 @@
 Nova, Cinder and keystoneauth repeat a failed upload without rewinding the file, so the repetition has only the rest.
 A size or checksum of the whole file exposes that, but Nova and Cinder send neither. Two rules remain: an attempt after
 a failed one must show that it begins at the beginning, and the data must have a size that such an image can have.
+The backup of a volume states its size in a property.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from uuid import UUID
 
+from raftreg.service import server_disks
 from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.config.limits import GIB
 from zonegw.data.inspection import SECTOR_BYTES
@@ -66,6 +68,16 @@ def incomplete(why: str) -> BadRequest:
         f"The image can't be complete: {why}. A client may have repeated a failed upload without rewinding its file; "
         f"nothing was kept. Send the whole file, {_SEND_SIZE}"
     )
+
+
+def check_stated_size(image: Image, size: int | None) -> None:
+    """Raises BadRequest if the image was created for data of another size."""
+    if (stated := server_disks.size_in(image["properties"])) not in (None, size):
+        raise BadRequest(
+            f"The data have {size} bytes, but the image's property {server_disks.DISK_BYTES} states {stated}. A client "
+            "may have repeated a failed upload without rewinding its file. Send the whole disk, or create an image "
+            "with another name for other data"
+        )
 
 
 def check_as_long(earlier: Attempt, size: int | None) -> None:

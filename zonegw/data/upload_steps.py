@@ -165,6 +165,8 @@ class UploadSteps:
         if upload.changes:
             image = images.check_update(who, image, upload.changes)
         _check_queued(image, upload)
+        if upload.size:
+            completeness.check_stated_size(image, upload.size)
         return image
 
     def _allowance(self, txn: Txn, upload: Upload, owner: str | None) -> Allowance | None:
@@ -221,6 +223,7 @@ class UploadSteps:
 
     def _check_complete(self, txn: Txn, image: Image, step: FinishUpload) -> None:
         upload, size = step.upload, step.placed["size"] or 0
+        completeness.check_stated_size(image, size)
         if completeness.is_wrongly_empty(image, size):
             is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
             if not is_meant or completeness.is_snapshot(image):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 from uuid import uuid4
 
-from raftreg.service import recovery_points
+from raftreg.service import recovery_points, server_disks
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
@@ -251,7 +251,8 @@ class Images:
             "created_at": self.catalogue.now_us() if like is None else max(1, like["created_at"]),
         }  # fmt: skip
         if like is None:
-            command["properties"] = rotation.in_order(txn, properties, command["created_at"])
+            own = server_disks.without_inherited(properties, attributes["name"])
+            command["properties"] = rotation.in_order(txn, own, command["created_at"])
         if self._list_new_here if like is None else "listed_in" in like:
             if not level.in_force(txn):
                 raise Unavailable("this zone has not reached the registry yet")
@@ -349,6 +350,9 @@ class Images:
         removed = [name.removeprefix("properties.") for name in changes.unset]
         self._check_protected(who, image["properties"], written, removed)
         properties = {n: v for n, v in (image["properties"] | written).items() if n not in removed}
+        has_data = image["status"] in ("active", "deactivated")
+        if not has_data and server_disks.size_in(properties) != server_disks.size_in(image["properties"]):
+            raise Forbidden(f"Property '{server_disks.DISK_BYTES}' can be changed only after the image has its data")
         properties = self.protections.readable(who, properties) | written
         self._check_attributes(who, after, properties, values.get("tags", image["tags"]), self.readable(who, image))
         return after

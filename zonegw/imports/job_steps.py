@@ -286,6 +286,7 @@ class JobSteps:
 def _activation(job: Job, image: Image) -> Changes:
     placed = job.placed[0]
     if image["status"] == "importing":
+        completeness.check_stated_size(image, placed["size"])
         if completeness.is_wrongly_empty(image, placed["size"]):
             raise BadRequest("The imported file is empty: check its source, and import again")
         return Changes(data_attributes(placed, job.virtual_size, (job.disk_format, job.container_format)))

@@ -1,0 +1,77 @@
+"""The properties by which a backup says which disk of its server it holds. All functions are pure.
+
+Nova and Cinder hand an image's properties on to later images. So a writer sets all of `DEFAULTS` in each backup, and
+an empty value means none.
+
+A client may make backups of volumes only if `POST /zonegw/v1/findings` returns a `level` of at least
+`recovery_points.LEVEL`; with `{"findings": []}` that records nothing. The zone's gateways then enforce `DISK_BYTES`,
+and the registry keeps the disks of a recovery point together.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from hashlib import sha256
+
+from raftreg.service import server_description
+
+DISK = "server_disk"
+"""Such as `2/3`: the second of three disks. The root disk is the first. Without it, a backup is the only disk."""
+DISKS_MAX = 99
+POINT = "server_point"
+"""When the snapshots were taken, as `server_description.described` returns it. Equal in all disks of a point."""
+DISK_ID = "server_disk_id"
+"""Identifies a volume across nights and restores. A local root disk has none."""
+DISK_BYTES = "server_disk_bytes"
+"""See `stated_size`. It can't be changed until the image has its data."""
+QUIESCED = "server_quiesced"
+"""In the root disk: `true` if the guest's file systems were frozen for the snapshots, else `false`."""
+SHARES = "server_shares"
+"""In the root disk: the IDs of the project's servers whose backups hold its shared volumes, separated by spaces."""
+SHARES_MAX = 16
+"""A server that names more is not safe."""
+DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
+TEMPORARY = {"image_type": "temporary"}
+"""The metadata for Nova's `createImage` that keep its empty image out of the report, also if the run is killed."""
+
+_STATED = re.compile("([0-9]{1,19}) [0-9a-f]{16}")
+
+
+def stated_size(size_bytes: int, image_name: str) -> str:
+    """Return the value of DISK_BYTES for an image that will be created with this name, and must have this size."""
+    return f"{size_bytes} {sha256(image_name.strip().encode(errors='replace')).hexdigest()[:16]}"
+
+
+def size_in(properties: Mapping[str, str]) -> int | None:
+    """Return the stated size in bytes, if there is one."""
+    stated = _STATED.fullmatch(properties.get(DISK_BYTES, ""))
+    return int(stated[1]) if stated else None
+
+
+def without_inherited(properties: dict[str, str], image_name: str | None) -> dict[str, str]:
+    """Return the properties of a new image, without those that it has inherited from the backup of a volume."""
+    size = size_in(properties)
+    if size is None or properties[DISK_BYTES] == stated_size(size, image_name or ""):
+        return properties
+    inherited = {*DEFAULTS}
+    if server_description.time_in(properties.get(POINT), properties.get("instance_uuid")):  # else Nova has set these
+        inherited |= {"instance_uuid", "image_type", "backup_type"}
+    return {name: value for name, value in properties.items() if name not in inherited}
+
+
+def lineage(properties: Mapping[str, str]) -> str | None:
+    """Return what the images of one disk have in common, within a project; None if the image is not of a server."""
+    server = properties.get("instance_uuid")
+    return f"disk {properties[DISK_ID]}" if server and properties.get(DISK_ID) else server
+
+
+def shares_in(properties: Mapping[str, str]) -> list[str]:
+    """Return the servers in SHARES. Beyond SHARES_MAX, the last item is the rest of the value."""
+    return properties.get(SHARES, "").split(maxsplit=SHARES_MAX)
+
+
+def was_quiesced(properties: Mapping[str, str], created_s: float) -> bool | None:
+    """Return None unless a current description says it."""
+    is_current = server_description.is_current(properties, created_s)
+    return {"true": True, "false": False}.get(properties.get(QUIESCED, "")) if is_current else None

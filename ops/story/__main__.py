@@ -142,8 +142,11 @@ class Story:
     async def _first_use_of_base(self) -> None:
         copy = self.cluster.base / "base.copy"
         await self._glance(AWAY, "image-download", self.base_uuid, "--file", str(copy))
-        self._check(copy.read_bytes() == self._base_file.read_bytes(), f"{AWAY} downloaded other bytes")
-        self._say(f"[bold green]The base image downloads in {AWAY}[/] at its first use there, during the partition.")
+        self._check(
+            copy.read_bytes() == self._base_file.read_bytes(),
+            f"{AWAY} downloaded a base image that differs from the upload",
+        )
+        self._say(f"[bold green]The base image is downloaded in {AWAY}[/] for the first time, during the partition.")
 
     async def _backups(self) -> None:
         self._say(f"[bold]A backup job[/] in {AWAY}: {self.job.count} instance snapshots with data, several at once.")
@@ -165,13 +168,16 @@ class Story:
         leader = await asyncio.to_thread(self.group.wait_leader, STEP_TIMEOUT_S)
         await self.job.allow(self.job.count // 4)
         await self.job.reached(self.job.count // 6, STEP_TIMEOUT_S)
-        self._say(f"One sixth: {AWAY}'s [bold red]leading gateway, {leader}, is killed[/] (SIGKILL).")
+        self._say(f"During the job, {AWAY}'s [bold red]leading gateway, {leader}, is killed[/] (SIGKILL).")
         killed = time.monotonic()
         await asyncio.to_thread(self.cluster.kill, leader)
         await self._until(f"{AWAY} to accept a write", self._accepts_a_write, PROBE_EVERY_S)
         self.numbers.gateway_failover_s = pause_s = time.monotonic() - killed
         successor = await asyncio.to_thread(self.group.wait_leader, STEP_TIMEOUT_S)
-        self._say(f"Gateway {successor} leads. {AWAY} accepted no write for {pause_s:.2f} s; the backups go on.")
+        self._say(
+            f"Gateway {successor} is the new leader. {AWAY} accepted no write for {pause_s:.2f} s; the backups "
+            "continue."
+        )
 
     async def _accepts_a_write(self) -> bool:
         try:
@@ -193,16 +199,19 @@ class Story:
         async with load:
             await self.job.reached(self.job.count // 3, STEP_TIMEOUT_S)
             leader = await asyncio.to_thread(self.cluster.wait_leader, STEP_TIMEOUT_S)
-            self._say(f"One third: the registry's [bold red]leader, peer {leader}, is killed[/] (SIGKILL).")
+            self._say(f"The registry's [bold red]leader, peer {leader}, is killed[/] (SIGKILL).")
             self.numbers.failover_s = await kill_under_load(self.cluster, load, [leader])
             successor = await asyncio.to_thread(self.cluster.wait_leader, STEP_TIMEOUT_S)
-            self._say(f"Peer {successor} leads. The registry accepted no write for {self.numbers.failover_s:.2f} s.")
+            self._say(
+                f"Peer {successor} is the new leader. The registry accepted no write for "
+                f"{self.numbers.failover_s:.2f} s."
+            )
             await self.job.reached(self.job.count // 2, STEP_TIMEOUT_S)
         await asyncio.to_thread(self.cluster.start_and_wait, leader, timeout_s=STEP_TIMEOUT_S)
 
     async def _registry_goes_away(self) -> None:
         """Run without a registry from half to two thirds of the job."""
-        self._say("Half: [bold red]the whole registry is stopped[/]. Backups go on.")
+        self._say("[bold red]The whole registry is stopped[/]. The backups continue.")
         began = time.monotonic()
         await asyncio.gather(*(asyncio.to_thread(self.cluster.stop_process, peer) for peer in self.cluster.peers))
         await self._until(f"{AWAY} to notice", lambda: self._is_state(self.away, "degraded"))
@@ -216,7 +225,7 @@ class Story:
         """Isolate the zone from two thirds to the end of the job."""
         await self._until(f"{AWAY} to copy the base image", self._away_holds_base)
         self._say(f"Meanwhile {AWAY} has copied the base image: a new zone holds all public images.")
-        self._say(f"Two thirds: [bold red]all links of {AWAY} are cut[/], to the registry and to {HOME}.")
+        self._say(f"[bold red]Zone {AWAY} is partitioned[/] from the registry and from {HOME}.")
         await asyncio.to_thread(self.cluster.isolate, AWAY, "reset")
         await self._until(f"{AWAY} to notice", lambda: self._is_state(self.away, "degraded"))
         await self.job.allow(self.job.count)
@@ -224,7 +233,7 @@ class Story:
         status = await self.away.status()
         block = status["block"] or {}
         self._say(
-            f"All {self.job.count} backups are made. {AWAY} numbered the last ones from its own block, "
+            f"All {self.job.count} backups are complete. {AWAY} numbered the last ones from its own ID block, "
             f"{block.get('first')} to {block.get('last')}."
         )
         await self._first_use_of_base()
@@ -234,14 +243,16 @@ class Story:
         """All images are listed, and a sample can be downloaded."""
         listed = {image["id"] for image in await self.away.images()}
         missing = [one for one in (self.base_uuid, *self.job.uuids) if one not in listed]
-        self._check(not missing, f"{AWAY} does not list {len(missing)} images while it is cut off: {missing[:3]}")
+        self._check(not missing, f"{AWAY} does not list {len(missing)} images while it is partitioned: {missing[:3]}")
         sample = random.Random(self.seed).sample(self.job.uuids, min(DOWNLOADS, len(self.job.uuids)))
         for one in (self.base_uuid, *sample):
             await self._download(self.away, one)
-        self._say(f"Still cut off, {AWAY} lists the base image and all backups; {len(sample) + 1} of them downloaded.")
+        self._say(
+            f"Still partitioned, {AWAY} lists the base image and all backups, and serves {len(sample) + 1} downloads."
+        )
 
     async def _heal_and_drain(self) -> None:
-        self._say(f"[bold green]The links are healed.[/] {await self._pending()} writes drain into the registry.")
+        self._say(f"[bold green]The partition ends.[/] {await self._pending()} queued writes are sent to the registry.")
         began = time.monotonic()
         pending = await self._pending()
         bar = self._progress.add_task("draining", total=pending)
@@ -266,7 +277,7 @@ class Story:
         self.numbers.feed_lag_s = time.monotonic() - began
         one = random.Random(self.seed).choice(self.job.uuids)
         await self._until(f"{HOME} to know where {AWAY}'s data are", lambda: self._downloads(self.home, one))
-        self._say(f"{HOME} lists every backup; it downloaded one from {AWAY}, and its sha512 is right.")
+        self._say(f"{HOME} lists every backup; it downloaded one from {AWAY}, and its sha512 matches.")
 
     async def _check_acknowledged(self) -> Result:
         """Compare the history with the registry and every gateway."""
@@ -281,7 +292,7 @@ class Story:
 
     async def _week_of_backups(self) -> dict[str, str]:
         """Returns the sha512 of each backup, when the registry reports all as replicated."""
-        self._say(f"[bold]A week of backups[/] of a server in {HOME}, with one rule:\n  raftreg {RULE}")
+        self._say(f"[bold]A week of backups[/] of a server in {HOME}, with one replication rule:\n  raftreg {RULE}")
         await asyncio.to_thread(self.cluster.raftreg, *RULE.split(), "--config", self.cluster.wiring.registry)
         sent_before = (await self.away.status())["copied_link_bytes"]
         backups = await week.back_up(self.home, HOME, self.seed)
@@ -297,7 +308,7 @@ class Story:
         numbers.sent_bytes = (await self.away.status())["copied_link_bytes"] - sent_before
         self._say(
             f"{len(backups)} backups of {decimal(week.DISK_BYTES)} take [bold]{decimal(numbers.stored_bytes)}[/] on "
-            f"the disk. {AWAY} has copies of all, for [bold]{decimal(numbers.sent_bytes)}[/] on the link."
+            f"disk. Copying them all to {AWAY} took [bold]{decimal(numbers.sent_bytes)}[/] of traffic."
         )
         return backups
 
@@ -306,8 +317,8 @@ class Story:
         await asyncio.to_thread(self.cluster.kill, f"{HOME}-1")
         await asyncio.to_thread(shutil.rmtree, self.cluster.wiring.gateway_dir(f"{HOME}-1") / "data")
         for one, sha512 in backups.items():
-            self._check((await self.away.download(one))[0] == sha512, f"{AWAY} has other bytes of backup {one}")
-        self._say(f"[bold green]All {len(backups)} backups download in {AWAY}[/], each with the right sha512.")
+            self._check((await self.away.download(one))[0] == sha512, f"Backup {one} in {AWAY} differs from the upload")
+        self._say(f"[bold green]All {len(backups)} backups are downloaded in {AWAY}[/], each with the right sha512.")
 
     # Parts of steps.
 
@@ -315,7 +326,7 @@ class Story:
         """Run the OpenStack client's glance command against a zone."""
         program = setup.CLIENTS.command("glance")
         if not program.exists():
-            raise StoryError(f"There is no {program}. Start the story with `make run`, which installs it.")
+            raise StoryError(f"There is no {program}. Start the demonstration with `make run`, which installs it.")
         place = self.cluster.zones[zone]
         token = self.cluster.wiring.admin_token(f"{zone}-1") if as_admin else place.token
         options = ["--os-image-api-version", "2", "--os-image-url", place.url, f"--os-auth-token={token}"]
@@ -389,15 +400,15 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
         "in the registry": str(result.in_registry),
         "lost": f"[{good}]{result.lost}",
         "duplicate IDs": f"[{good}]{doubled}",
-        "other broken guarantees": f"[{good}]{result.violations - result.lost - doubled}",
+        "other violated guarantees": f"[{good}]{result.violations - result.lost - doubled}",
         "checksums verified": str(result.checksums_verified),
         "longest pause of a backup client": f"{longest_pause_s:.2f} s",
         f"failover of a gateway in {AWAY}": f"{numbers.gateway_failover_s:.2f} s",
         "failover of the registry": f"{numbers.failover_s:.2f} s",
-        "registry away": f"{numbers.registry_away_s:.1f} s",
+        "registry unreachable": f"{numbers.registry_away_s:.1f} s",
         f"{AWAY} degraded": f"{numbers.degraded_s:.1f} s",
-        "time to drain": f"{numbers.drain_s:.2f} s",
-        f"feed lag, registry to {HOME}": f"{numbers.feed_lag_s:.2f} s",
+        "time to drain the queue": f"{numbers.drain_s:.2f} s",
+        f"changefeed lag, registry to {HOME}": f"{numbers.feed_lag_s:.2f} s",
         "a week of backups, uploaded": decimal(numbers.uploaded_bytes),
         f"stored in {HOME}": decimal(numbers.stored_bytes),
         f"sent to {AWAY}": decimal(numbers.sent_bytes),
@@ -430,7 +441,7 @@ async def run(base: Path, console: Console, once: bool) -> int:
             console.print(f"[bold red]{problem}[/]", highlight=False)
         console.print(f"Finished in {time.monotonic() - began:.0f} s. History: {story.history.path}", highlight=False)
         if not once:
-            console.print(f"{HOME} starts again with an empty disk, and fetches its data back from {AWAY}.")
+            console.print(f"{HOME} starts again with an empty disk, and recovers its data from {AWAY}.")
             await asyncio.to_thread(cluster.start_and_wait, f"{HOME}-1")
             await _serve(cluster, console)
         return 0 if result.ok else 1
@@ -476,7 +487,7 @@ def main(arguments: Sequence[str]) -> int:
         return 128 + signal.SIGTERM
     except Exception as error:
         for line in _explained(error):
-            console.print(f"[bold red]The story ends here:[/] {line}", highlight=False)
+            console.print(f"[bold red]The demonstration failed:[/] {line}", highlight=False)
         console.print(f"Logs of all processes: {base / 'logs'}", highlight=False, soft_wrap=True)
         return 1
 

@@ -34,9 +34,14 @@ def away_of(zones: Mapping[str, Zone], first: Collection[str] = ()) -> Away:
 
 
 def away_lines(away: Away) -> list[str]:
-    lines = [f"zone {one['zone']} is away since {moment(one['since'])}" for one in away["zones"][:_PRINTED_MAX]]
+    lines = [
+        f"zone {one['zone']} has been unreachable since {moment(one['since'])}" for one in away["zones"][:_PRINTED_MAX]
+    ]
     if more := away["count"] - len(lines):
         lines.append(f"and {counted(more, 'more zone')}: see `raftreg zone list`")
     if lines:
-        lines.append("The later backups of a zone that is away are unknown here, and its copies can't be read now.")
+        lines.append(
+            "The registry doesn't know the later backups of an unreachable zone, and that zone's copies can't be read "
+            "now."
+        )
     return lines

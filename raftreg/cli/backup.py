@@ -39,9 +39,9 @@ def add(commands: Commands) -> None:
         "create",
         "back up the state of a peer on this machine, which may be running",
         _create,
-        description="The file is compressed. It gets its name when it is complete. The backup reads the database for "
-        "at most limits.snapshot_reader_max_s, and keeps limits.disk_reserve_bytes of the disk free. For scheduled "
-        "backups, see the table [backup] of the configuration.",
+        description="The file is compressed, and gets its final name only when it is complete. The backup reads the "
+        "database for at most limits.snapshot_reader_max_s, and keeps limits.disk_reserve_bytes of the disk free. For "
+        "scheduled backups, see the table [backup] of the configuration.",
         connected=False,
     )
     create.add_argument("file", metavar="FILE", type=Path)
@@ -94,8 +94,8 @@ def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
     if lacking:
         folder = file.parent / folder_name(label.cluster_id, label.peer)
         lines += [
-            f"{len(lacking)} archive files are missing, unreadable or damaged in {folder}, such as {lacking[0]}. "
-            "They have only the histories of deleted images",
+            f"{len(lacking)} archive files are missing, unreadable or corrupt in {folder}, such as {lacking[0]}. They "
+            "have only the histories of deleted images",
             f"copy that folder from the backup directory of {label.peer}, or its files from store/archive of any peer. "
             "After a restore, start the peers, copy them into store/archive of one voter, and let its user own them",
         ]
@@ -111,7 +111,7 @@ def described(label: Label) -> str:
     if label.archive_beside:
         archive = f", naming {label.archive_beside} archive files beside it"
     if label.archive_missing:
-        archive += f", WITHOUT {label.archive_missing} archive files that were missing or damaged on {label.peer}"
+        archive += f", WITHOUT {label.archive_missing} archive files that were missing or corrupt on {label.peer}"
     return (
         f"cluster {label.cluster_id}, epoch {label.epoch}, revision {label.revision}, {label.images} images and "
         f"{entries} later log entries, from {label.peer} at {made} ({hours:.1f} hours ago, raftreg {label.release})"

@@ -23,28 +23,28 @@ from raftreg.state.schema import Block
 
 _EXAMPLES = """\
   raftreg block list --gateway fra-1
-  raftreg block seal --gateway fra-1               its machine was stolen, or runs twice
+  raftreg block seal --gateway fra-1               after its machine was stolen or cloned
 """
 _COLUMNS = ("first", "last", "gateway", "zone", "session", "sealed")
 
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "block", "show and seal the ID blocks of gateways", _EXAMPLES)
-    listing = add_command(verbs, "list", "ID blocks by number, including sealed ones", _list)
-    listing.add_argument("--gateway", metavar="NAME", help="of this gateway only")
+    listing = add_command(verbs, "list", "list ID blocks in ascending order, including sealed blocks", _list)
+    listing.add_argument("--gateway", metavar="NAME", help="only the blocks of this gateway")
     listing.add_argument("--after", type=int, metavar="NUMBER", help="blocks that start after this number")
-    listing.add_argument("--limit", type=count, default=50, metavar="N", help="the most blocks to show; default 50")
+    listing.add_argument("--limit", type=count, default=50, metavar="N", help="show at most N blocks; default 50")
     seal = add_command(
         verbs,
         "seal",
         "refuse new images with numbers from a gateway's blocks",
         _seal,
-        description="For a gateway that was lost, stolen or cloned. Unused numbers of its blocks are lost. If the "
-        "gateway is still running, it gets a new block, and images that it has created with sealed numbers but not "
-        "sent yet go to its dead-letter queue.",
+        description="Use this for a gateway that was lost, stolen or cloned. Unused numbers of its blocks are lost. "
+        "If the gateway is still running, it gets a new block, and images that it has created with sealed numbers but "
+        "not sent yet are parked in its dead-letter queue.",
     )
-    seal.add_argument("--gateway", required=True, metavar="NAME")
-    seal.add_argument("--session", metavar="UUID", help="default: the gateway's session in force")
+    seal.add_argument("--gateway", required=True, metavar="NAME", help="the gateway whose blocks to seal")
+    seal.add_argument("--session", metavar="UUID", help="default: the gateway's current session")
     add_key(seal)
 
 

@@ -52,31 +52,35 @@ def add(commands: Commands) -> None:
     adding = add_command(
         verbs,
         "add",
-        "issue certificates, while the cluster runs or not",
+        "issue certificates, whether or not the cluster is running",
         _add,
-        description="They are in DIR/gateways/NAME/tls and DIR/clients/NAME/tls. DIR is the directory from `raftreg "
-        "init`, with ca.key. The peers need no change.",
+        description="They are written to DIR/gateways/NAME/tls and DIR/clients/NAME/tls. DIR is the directory from "
+        "`raftreg init`, with ca.key. The peers need no change.",
         connected=False,
     )
-    adding.add_argument("directory", metavar="DIR", type=Path)
-    adding.add_argument("--gateway", action="append", default=[], metavar="NAME=ZONE")
-    adding.add_argument("--client", action="append", default=[], metavar="NAME")
+    adding.add_argument("directory", metavar="DIR", type=Path, help="the directory from `raftreg init`, with ca.key")
+    adding.add_argument(
+        "--gateway", action="append", default=[], metavar="NAME=ZONE", help="for a gateway; may be repeated"
+    )
+    adding.add_argument("--client", action="append", default=[], metavar="NAME", help="for a client; may be repeated")
     adding.add_argument(
         "--peer",
         action="append",
         default=[],
         metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
-        help="in DIR/NAME/tls, to restore declared peers under new names; a running cluster needs `raftreg peer add`",
+        help="write a peer's certificate to DIR/NAME/tls, to restore a cluster with static membership under new "
+        "names; for a running cluster, use `raftreg peer add`",
     )
     adding.add_argument("--operator", action="store_true", help="the certificate that `raftreg` commands use")
-    adding.add_argument("--replace", action="store_true", help="make a new key and certificate where DIR has one")
+    adding.add_argument("--replace", action="store_true", help="replace an existing key and certificate in DIR")
     revoking = add_command(
         verbs,
         "revoke",
-        "have all certificates of a name refused that exist now",
+        "revoke all existing certificates with a given name",
         _revoke,
-        description="Run it where ca.key is. Renewals of them are refused too, and their connections end. A gateway "
-        "loses its session and its image numbers. It can't be undone; a certificate that is issued later is valid.",
+        description="Run it on the machine that has ca.key. The certificates can't be renewed, and their connections "
+        "are closed. A gateway loses its session and its image numbers. This can't be undone, but a certificate that "
+        "is issued later is valid.",
     )
     revoking.add_argument("role", choices=REVOCABLE)
     revoking.add_argument("name", metavar="NAME")
@@ -86,19 +90,19 @@ def add(commands: Commands) -> None:
         "renew",
         "renew the certificate of a client or operator",
         _renew,
-        description="It replaces cert.pem in the directory of --tls. Peers and gateways renew theirs by themselves.",
+        description="It replaces cert.pem in the directory of --tls. Peers and gateways renew theirs automatically.",
     )
     extending = add_command(
         verbs,
         "extend",
-        "give the authority another 30 years",
+        "extend the certificate authority by 30 years",
         _extend,
-        description="It replaces DIR/ca.pem, which you then copy to every machine. An authority of an earlier release "
-        "allows renewals only after this. Upgrade every process first. Then replace each voter (`raftreg peer "
-        "replace`): only new ones can sign renewals.",
+        description="It replaces DIR/ca.pem, which you then copy to every machine. If an earlier release created the "
+        "authority, certificates can be renewed only after this command. Upgrade every process first. Then replace "
+        "each voter (`raftreg peer replace`): only new voters can sign renewals.",
         connected=False,
     )
-    extending.add_argument("directory", metavar="DIR", type=Path)
+    extending.add_argument("directory", metavar="DIR", type=Path, help="the directory from `raftreg init`, with ca.key")
 
 
 def _add(arguments: argparse.Namespace) -> int:

@@ -38,15 +38,15 @@ def add(commands: Commands) -> None:
     tail = add_command(
         verbs,
         "tail",
-        "print changes in order, each once, until SIGINT, SIGTERM or the end of a pipe's reader",
+        "print each change once, in order, until SIGINT, SIGTERM or a closed pipe",
         _tail,
-        description="Each change is a line, or with --json an object with a `cursor`, from which --after continues. If "
-        "an image does not match the filter any more, it is printed as gone. The last cursor is printed to stderr at "
-        "the end. While no peer answers, the command waits. Exit status 4 if changes after the cursor were removed: "
-        "read all images again.",
+        description="Each change is a line, or with --json an object with a `cursor`, from which --after continues. "
+        "If an image does not match the filter any more, it is printed as gone. The last cursor is printed to stderr "
+        "at the end. While no peer responds, the command waits. Exit status 4 if changes after the cursor were "
+        "removed: read all images again.",
     )
     tail.add_argument("--after", metavar="CURSOR", help="EPOCH.REVISION; default: the latest change")
-    tail.add_argument("--count", type=count, metavar="N", help="end after N changes")
+    tail.add_argument("--count", type=count, metavar="N", help="exit after N changes")
     tail.add_argument("--kind", action="append", default=[], choices=KINDS, help="kind of changes; may be repeated")
     tail.add_argument(
         "--tenant",

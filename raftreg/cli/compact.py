@@ -25,7 +25,9 @@ def add(commands: Commands) -> None:
     )
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--floor", type=count, metavar="REVISION", help="the lowest revision to keep")
-    which.add_argument("--age", type=duration_s, metavar="AGE", help="keep younger changes: seconds, or 90m, 12h, 7d")
+    which.add_argument(
+        "--age", type=duration_s, metavar="AGE", help="keep changes newer than this: seconds, or 90m, 12h, 7d"
+    )
 
 
 def _compact(arguments: argparse.Namespace) -> int:

@@ -27,9 +27,9 @@ def add(commands: Commands) -> None:
     checking = add_command(
         verbs,
         "check",
-        "list all mistakes in a peer's keys, files, certificate and addresses",
+        "check a peer's settings, files, certificate and addresses, and list all errors",
         _check,
-        description="Run it on the peer's machine, while the peer runs or not. It changes nothing.",
+        description="Run it on the peer's machine, whether or not the peer is running. It changes nothing.",
         connected=False,
     )
     add_peer_config(checking)

@@ -20,12 +20,12 @@ from raftreg.console.local import build_local_app
 
 _EXAMPLES = """\
   raftreg console --config /srv/registry           then open the address that it prints
-  raftreg console --token-file console-token       the same address after a restart, for a screen on the wall
+  raftreg console --token-file console-token       keep the address across restarts, as for a wall display
 """
 _DESCRIPTION = (
     "It runs until Ctrl-C, reads the registry with your certificate, and changes nothing. The address contains a "
-    "token: whoever has it sees the metadata of all images. For a browser on another machine, forward the port with "
-    "`ssh -L`."
+    "token: anyone with it can see the metadata of all images. For a browser on another machine, forward the port "
+    "with `ssh -L`."
 )
 _LISTEN = "127.0.0.1:9595"
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{22,200}")
@@ -35,8 +35,10 @@ _SHUTDOWN_S = 1.0
 def add(commands: Commands) -> None:
     help_text = "serve a live web page of peers, zones, images and changes"
     parser = add_command(commands, "console", help_text, _console, description=_DESCRIPTION, examples=_EXAMPLES)
-    parser.add_argument("--listen", default=_LISTEN, metavar="HOST:PORT", help=f"on loopback; default {_LISTEN}")
-    parser.add_argument("--token-file", type=Path, metavar="FILE", help="keeps the token; created if it is missing")
+    parser.add_argument("--listen", default=_LISTEN, metavar="HOST:PORT", help=f"a loopback address; default {_LISTEN}")
+    parser.add_argument(
+        "--token-file", type=Path, metavar="FILE", help="keep the token in this file, which is created if it is missing"
+    )
 
 
 def _console(arguments: argparse.Namespace) -> int:

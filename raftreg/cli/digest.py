@@ -26,7 +26,7 @@ def add(commands: Commands) -> None:
         "show applied index and state digest of every peer",
         _digest,
         description="Compare digests only at the same index; `raftreg verify` does that. Exit status 1 if a peer does "
-        "not answer.",
+        "not respond.",
         examples=_EXAMPLES,
     )
 

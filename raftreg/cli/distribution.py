@@ -33,24 +33,26 @@ _DESCRIPTION = f"""\
 Show which zones have the data of each base image, and why the others lack them.
 
 A base image is public, active and not hidden. Only the zones that list it
-count. A zone that has it can boot it during a partition.
+are checked. A zone that has its data can boot it during a partition.
 
 --wait also waits for an image that has not reached the registry, or has no data
-yet. It ends early if only an operator can help the remaining zones. In scripts,
-name a new build by its UUID: until it has reached the registry, its name means
-the previous build.
+yet. It exits early if all remaining zones need an operator's action. In
+scripts, name a new build by its UUID: until it has reached the registry, its
+name means the previous build.
 
 It needs feature level {LEVEL} (`raftreg level raise`).
 """
 
 
 def add(verbs: Commands) -> None:
-    parser = add_command(verbs, "distribution", "which zones have the public images", _run, description=_DESCRIPTION)
+    parser = add_command(
+        verbs, "distribution", "show which zones have the data of each base image", _run, description=_DESCRIPTION
+    )
     parser.add_argument("images", nargs="*", metavar="IMAGE", help="a name or UUID; default: all base images")
     parser.add_argument("--zone", action="append", default=[], help="only this zone; may be repeated")
     parser.add_argument(
         "--wait", nargs="?", const=WAIT_S, type=_wait_s, metavar="DURATION",
-        help="until all zones have the images, at most so long; default 1h",
+        help="wait at most this long until all zones have the images; default 1h",
     )  # fmt: skip
 
 

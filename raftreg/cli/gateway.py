@@ -28,7 +28,8 @@ def add(commands: Commands) -> None:
         "print the token with which `zonegw init` sets up a gateway",
         _add,
         description="It needs ca.key, so run it where `raftreg init` was run, while the registry runs. The token is "
-        "valid for an hour, and the first machine that uses it can act as this gateway. Repeat this for another token.",
+        "valid for an hour, and the first machine that uses it can act as this gateway. Run the command again to get "
+        "another token.",
     )
     adding.add_argument("name", metavar="NAME", help="unique in all zones; the gateways of a group share one name")
     adding.add_argument("--zone", required=True, help="a new or an existing zone, such as the region in Keystone")

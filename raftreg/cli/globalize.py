@@ -19,14 +19,14 @@ def add(verbs: Commands) -> None:
     parser = add_command(
         verbs,
         "globalize",
-        "have all zones list images that only some list",
+        "list images in all zones, instead of only in some",
         _run,
         description="Look-ups by name then find them everywhere, and zones may prefetch the public ones. The command "
-        "can be repeated. `raftreg image list --filter listed_in=ZONE` shows the images beforehand, and `raftreg image "
-        "update --listed-in ZONE` takes it back.",
+        "can be repeated. `raftreg image list --filter listed_in=ZONE` shows the images beforehand, and `raftreg "
+        "image update --listed-in ZONE` undoes the change.",
     )
     parser.add_argument("images", nargs="*", metavar="IMAGE", help="number or UUID")
-    parser.add_argument("--zone", help="in place of IMAGE: all images that this zone lists")
+    parser.add_argument("--zone", help="instead of IMAGE: all images that this zone lists")
     parser.add_argument("--owner", metavar="PROJECT", help="with --zone: only those of this project")
     parser.add_argument("--visibility", choices=VISIBILITIES, help="with --zone: only those with this visibility")
 

@@ -20,10 +20,10 @@ def add(verbs: Commands) -> None:
     parser = add_command(
         verbs,
         "history",
-        "who created, shared, changed or deleted an image",
+        "show who created, shared, changed or deleted an image",
         _history,
-        description="It also works for a deleted image, for at least 400 days (limits.history_keep_s). Times are those "
-        "at which the registry got the writes. Look for a request's ID in the log of the zone's gateway.",
+        description="It also works for a deleted image, for at least 400 days (limits.history_keep_s). The times show "
+        "when the registry received each write. Look for a request's ID in the log of the zone's gateway.",
     )
     parser.add_argument("image", metavar="IMAGE", help="its number or UUID")
 

@@ -19,7 +19,8 @@ def add(commands: Commands) -> None:
         "allocate",
         "allocate IDs that are higher than all earlier ones",
         _allocate,
-        description="Print the first and the last ID. They come from the counter of image numbers; no image gets them.",
+        description="Print the first and the last ID. IDs and image numbers share one counter, so no image gets these "
+        "IDs.",
     )
     allocate.add_argument("--count", type=count, default=1, metavar="N", help="how many, up to 65536; default 1")
     add_key(allocate)

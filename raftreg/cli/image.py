@@ -50,8 +50,8 @@ _NUMBERS = ("min_disk", "min_ram")
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "image", "show, create, change and delete images", _EXAMPLES)
     _add_list(verbs)
-    show = add_command(verbs, "show", "one image by number or UUID", _show)
-    show.add_argument("image", metavar="IMAGE")
+    show = add_command(verbs, "show", "show an image, by number or UUID", _show)
+    show.add_argument("image", metavar="IMAGE", help="its number or UUID")
     history.add(verbs)
     _add_create(verbs)
     _add_update(verbs)
@@ -61,34 +61,35 @@ def add(commands: Commands) -> None:
     lost = add_command(
         verbs,
         "lost",
-        "images whose data is in no live zone",
+        "list images whose data is in no live zone",
         _lost,
-        description="Active and deactivated images without data in a live zone, oldest first. `held by` has the zones "
-        "with the data: the images are available again when these zones are back. If it is empty, the data is lost, "
-        "or is only on the disks of a retired zone.",
+        description="The list has active and deactivated images, oldest first. The column `held by` names the zones "
+        "with the data: the images are available again when these zones are reachable. If the column is empty, the "
+        "data is lost, or is only on the disks of a retired zone.",
     )
-    lost.add_argument("--owner")
-    lost.add_argument("--limit", type=count, default=50, metavar="N", help="the most images to show; default 50")
-    lost.add_argument("--marker", type=count, metavar="NUMBER", help="the last image of the page before")
+    lost.add_argument("--owner", help="only the images of this project")
+    lost.add_argument("--limit", type=count, default=50, metavar="N", help="show at most N images; default 50")
+    lost.add_argument("--marker", type=count, metavar="NUMBER", help="the last image of the previous page")
 
 
 def _add_list(verbs: Commands) -> None:
-    listing = add_command(verbs, "list", "a page of images, newest first", _list)
+    listing = add_command(verbs, "list", "list a page of images, newest first", _list)
     for name in ("owner", "visibility", "name", "status", "home-zone"):
-        listing.add_argument(f"--{name}")
+        listing.add_argument(f"--{name}", help=f"only images with this {name.replace('-', ' ')}")
     listing.add_argument(
         "--filter",
         action="append",
         default=[],
         type=pair,
         metavar="NAME=VALUE",
-        help=f"one of {', '.join(EQUAL)}; of {', '.join(BETWEEN)} NAME_min, NAME_max; properties.NAME; may be repeated",
+        help=f"an exact value of {', '.join(EQUAL)} or properties.NAME; or a bound, NAME_min or NAME_max, of "
+        f"{', '.join(BETWEEN)}; may be repeated",
     )
     listing.add_argument(
         "--sort", default="created_at:desc", metavar="KEY[:asc|:desc]", help=f"one of {', '.join(SORT_KEYS)}"
     )
-    listing.add_argument("--limit", type=int, default=50)
-    listing.add_argument("--marker", type=int, help="number of the last image of the page before")
+    listing.add_argument("--limit", type=int, default=50, help="show at most this many images; default 50")
+    listing.add_argument("--marker", type=int, help="number of the last image of the previous page")
 
 
 def _add_create(verbs: Commands) -> None:
@@ -99,9 +100,9 @@ def _add_create(verbs: Commands) -> None:
         _create,
         description="The image is queued until its data is uploaded through a gateway.",
     )
-    create.add_argument("--id", metavar="UUID", help="default: a new one")
+    create.add_argument("--id", metavar="UUID", help="default: a new UUID")
     create.add_argument(
-        "--home-zone", metavar="ZONE", help="the zone that can change it while disconnected; default: none"
+        "--home-zone", metavar="ZONE", help="the zone that can change the image during a partition; default: none"
     )
     _add_attributes(create)
     create.add_argument("--tag", action="append", default=[], metavar="TAG", help="may be repeated")
@@ -116,37 +117,45 @@ def _add_update(verbs: Commands) -> None:
         description="With --base-version, and for changes of tags, the command fails if the same attribute was changed "
         "since: show the image again first.",
     )
-    update.add_argument("image", metavar="IMAGE")
+    update.add_argument("image", metavar="IMAGE", help="its number or UUID")
     _add_attributes(update)
     update.add_argument("--remove-property", action="append", default=[], metavar="NAME", help="may be repeated")
     update.add_argument("--tag", action="append", default=[], metavar="TAG", help="add this tag; may be repeated")
     update.add_argument("--remove-tag", action="append", default=[], metavar="TAG", help="may be repeated")
-    update.add_argument("--listed-in", action="append", metavar="ZONE", help="list it only there; may be repeated")
+    update.add_argument(
+        "--listed-in", action="append", metavar="ZONE", help="list the image only in this zone; may be repeated"
+    )
     status = update.add_mutually_exclusive_group()
-    status.add_argument("--deactivate", dest="status", action="store_const", const="deactivated", help="no downloads")
-    status.add_argument("--reactivate", dest="status", action="store_const", const="active")
     status.add_argument(
-        "--requeue", dest="status", action="store_const", const="queued", help="after an upload that Glance never ended"
+        "--deactivate", dest="status", action="store_const", const="deactivated", help="forbid downloads"
+    )
+    status.add_argument("--reactivate", dest="status", action="store_const", const="active", help="allow downloads")
+    status.add_argument(
+        "--requeue",
+        dest="status",
+        action="store_const",
+        const="queued",
+        help="reset the status to queued, after an upload that Glance never finished",
     )
     update.add_argument("--base-version", type=count, metavar="VERSION", help="the version that the change is based on")
-    update.add_argument("--force", action="store_true", help="even if the home zone is away")
+    update.add_argument("--force", action="store_true", help="even if the home zone is unreachable")
 
 
 def _add_attributes(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--name")
-    parser.add_argument("--owner", metavar="PROJECT")
+    parser.add_argument("--name", help="the image's name")
+    parser.add_argument("--owner", metavar="PROJECT", help="the ID of the project that owns the image")
     parser.add_argument("--visibility", help=", ".join(VISIBILITIES))
     parser.add_argument("--disk-format", metavar="FORMAT", help=", ".join(sorted(DISK_FORMATS)))
     parser.add_argument("--container-format", metavar="FORMAT", help=", ".join(sorted(CONTAINER_FORMATS)))
-    parser.add_argument("--min-disk", type=int, metavar="GB")
-    parser.add_argument("--min-ram", type=int, metavar="MB")
+    parser.add_argument("--min-disk", type=int, metavar="GB", help="the disk size that a server needs")
+    parser.add_argument("--min-ram", type=int, metavar="MB", help="the memory that a server needs")
     for attribute, (yes, no), help_text in (
         ("protected", ("protected", "unprotected"), "the image can't be deleted"),
         ("os_hidden", ("hidden", "unhidden"), "gateways don't list the image"),
     ):
         group = parser.add_mutually_exclusive_group()
         group.add_argument(f"--{yes}", dest=attribute, action="store_const", const=True, help=help_text)
-        group.add_argument(f"--{no}", dest=attribute, action="store_const", const=False)
+        group.add_argument(f"--{no}", dest=attribute, action="store_const", const=False, help=f"undo --{yes}")
     parser.add_argument(
         "--property", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"
     )
@@ -161,8 +170,8 @@ def _add_delete(verbs: Commands) -> None:
         _delete,
         description="Its number and UUID are never used again. A protected image must be unprotected first.",
     )
-    delete.add_argument("image", metavar="IMAGE")
-    delete.add_argument("--force", action="store_true", help="even if the home zone is away")
+    delete.add_argument("image", metavar="IMAGE", help="its number or UUID")
+    delete.add_argument("--force", action="store_true", help="even if the home zone is unreachable")
     add_key(delete)
 
 
@@ -246,7 +255,9 @@ async def _updated(client: Client, arguments: argparse.Namespace, wanted: dict[s
     except errors.OutcomeUnknown:
         if tags:
             # A retry reads the new tags, so that its request differs, and the same key would be refused.
-            raise errors.OutcomeUnknown("no answer: the tags may have been changed; repeat the same command") from None
+            raise errors.OutcomeUnknown(
+                "no response: the tags may have been changed; repeat the same command"
+            ) from None
         raise
 
 

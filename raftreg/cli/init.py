@@ -24,22 +24,32 @@ def add(commands: Commands) -> None:
         "init",
         "create a new cluster: certificate authority, certificates, configurations and empty stores",
         _init,
-        description="Without --peer it has a single peer on loopback. If it is repeated, it changes nothing.",
+        description="Without --peer, the cluster has a single peer on loopback. Running the command again changes "
+        "nothing.",
         examples=_EXAMPLES,
         connected=False,
     )
-    parser.add_argument("directory", metavar="DIR", type=Path)
-    parser.add_argument("--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT")
-    parser.add_argument("--observer", action="append", default=[], metavar="NAME=API_HOST:PORT")
-    parser.add_argument("--gateway", action="append", default=[], metavar="NAME=ZONE", help="create its certificate")
-    parser.add_argument("--client", action="append", default=[], metavar="NAME", help="create its certificate")
+    parser.add_argument("directory", metavar="DIR", type=Path, help="where to write the cluster's files")
+    parser.add_argument(
+        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+    )
+    parser.add_argument(
+        "--observer", action="append", default=[], metavar="NAME=API_HOST:PORT", help="a read replica; may be repeated"
+    )
+    parser.add_argument(
+        "--gateway", action="append", default=[], metavar="NAME=ZONE", help="create a certificate with this name"
+    )
+    parser.add_argument(
+        "--client", action="append", default=[], metavar="NAME", help="create a certificate with this name"
+    )
     parser.add_argument(
         "--level", type=int, choices=range(1, FEATURE_LEVEL + 1), default=FEATURE_LEVEL, metavar="LEVEL",
         help=f"the feature level, if earlier releases must take part; default: {FEATURE_LEVEL}, the newest",
     )  # fmt: skip
     parser.add_argument(
         "--declared", action="store_true",
-        help="create no stores: the peers found the cluster when all have started, and fill lost disks by themselves",
+        help="use static membership, and create no stores: the peers bootstrap the cluster once all have started, and "
+        "recover from a lost disk automatically",
     )  # fmt: skip
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 
@@ -71,7 +81,7 @@ def _init(arguments: argparse.Namespace) -> int:
 def _declare(directory: Path, plan: Plan) -> int:
     if plan.observers or plan.level != FEATURE_LEVEL:
         raise init.InitError(
-            "a declared cluster begins at the newest level and without observers: leave out --level, and use "
+            "a cluster with --declared begins at the newest level and without observers: leave out --level, and use "
             "`raftreg observer add` when it runs"
         )
     if init.made_before(directory, plan) is not None:

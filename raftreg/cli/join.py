@@ -26,8 +26,10 @@ def add(commands: Commands) -> None:
         examples=_EXAMPLES,
         connected=False,
     )
-    parser.add_argument("token", metavar="TOKEN", help="- reads it from standard input, so that `ps` doesn't show it")
-    parser.add_argument("directory", metavar="DIR", type=Path)
+    parser.add_argument(
+        "token", metavar="TOKEN", help="use - to read the token from standard input, so that `ps` doesn't show it"
+    )
+    parser.add_argument("directory", metavar="DIR", type=Path, help="where to write the peer's files")
 
 
 def _join(arguments: argparse.Namespace) -> int:

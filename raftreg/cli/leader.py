@@ -19,7 +19,7 @@ def add(commands: Commands) -> None:
         "transfer",
         "make another voter the leader, for example before maintenance; no request fails",
         _transfer,
-        description="The command ends when the new leader is known. If no voter can take over, nothing changes.",
+        description="The command returns when the new leader is known. If no voter can take over, nothing changes.",
     )
     transfer.add_argument("--to", metavar="NAME", help="the new leader; default: the voter with the longest log")
 

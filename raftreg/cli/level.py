@@ -23,18 +23,18 @@ def add(commands: Commands) -> None:
     add_command(
         verbs,
         "show",
-        "the level in force, and the highest that each voter, observer and live gateway supports",
+        "show the current level, and the highest that each voter, observer and live gateway supports",
         _show,
-        description="Exit status 1 if no leader answers: only the leader knows the levels of gateways.",
+        description="Exit status 1 if no leader responds: only the leader knows the levels of gateways.",
     )
     raising = add_command(
         verbs,
         "raise",
-        "put a higher feature level in force, which all peers and gateways must support",
+        "raise the feature level; all peers and gateways must support the new level",
         _raise,
         description="This enables the commands and fields of the new level, and migrates the state. Afterwards, older "
-        "releases can't read the state: a downgrade needs a backup from before. If the command is interrupted, run it "
-        "again.",
+        "releases can't read the state: a downgrade needs a backup from before the change. If the command is "
+        "interrupted, run it again.",
     )
     raising.add_argument("--to", type=count, metavar="LEVEL", help="default: the highest that voters support")
 
@@ -42,7 +42,7 @@ def add(commands: Commands) -> None:
 def _show(arguments: argparse.Namespace) -> int:
     levels = of_leader(ask(arguments, lambda client: client.peer_status()))
     if levels is None:
-        print("no leader answers")
+        print("no leader responds")
         return FAILED
     in_force = f"feature level {levels['in_force']} is in force"
     table = rows_table(_COLUMNS, ({**member, "supports": _supported(member)} for member in levels["members"]))

@@ -42,7 +42,7 @@ _EXAMPLES = """\
                                                    prints the command for the gateway's machine
   raftreg status --config /srv/registry
   export RAFTREG_CONFIG=/srv/registry              instead of --config with every command
-  raftreg server list                              which servers come back if their zone burns
+  raftreg server list                              which servers are recoverable after a zone loss
   raftreg id allocate
   raftreg image list --limit 20
   raftreg change tail --json
@@ -95,7 +95,9 @@ def _refused(error: errors.RegistryError, *, takes_key: bool) -> int:
 def parser(chosen: str | None = None) -> argparse.ArgumentParser:
     """Return the parser of all commands, or of the `chosen` one only: importing all modules would delay it."""
     top = argparse.ArgumentParser(
-        prog="raftreg", description="One global image registry for OpenStack clouds.", **explained(_EXAMPLES)
+        prog="raftreg",
+        description="A Raft-replicated registry of images and monotonic IDs for OpenStack clouds.",
+        **explained(_EXAMPLES),
     )
     top.add_argument("--version", action="version", version=_version_line())
     top.formatter_class = grouped_help(

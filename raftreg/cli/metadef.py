@@ -40,17 +40,17 @@ def add(commands: Commands) -> None:
     loading = add_command(
         verbs,
         "load",
-        "create namespaces of metadata definitions from JSON files in the form of Glance",
+        "create namespaces of metadata definitions from JSON files in Glance's format",
         _load,
         description="All files are checked before the first namespace is created. A namespace that exists and differs "
         "from its file is kept.",
     )
     loading.add_argument("paths", metavar="PATH", nargs="+", type=Path, help="a file, or a directory with *.json files")
     loading.add_argument("--replace", action="store_true", help="replace namespaces that differ from their files")
-    add_command(verbs, "list", "all namespaces", _list)
-    showing = add_command(verbs, "show", "a namespace as JSON, in the form that `load` takes", _show)
+    add_command(verbs, "list", "list all namespaces", _list)
+    showing = add_command(verbs, "show", "print a namespace as JSON, in the format that `load` reads", _show)
     showing.add_argument("namespace", metavar="NAMESPACE")
-    deleting = add_command(verbs, "delete", "delete a namespace with all that is in it", _delete)
+    deleting = add_command(verbs, "delete", "delete a namespace and its contents", _delete)
     deleting.add_argument("namespace", metavar="NAMESPACE")
     add_key(deleting)
 

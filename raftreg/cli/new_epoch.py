@@ -18,7 +18,9 @@ from raftreg.stored_peer import Configured, StoredPeer
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT")
+    parser.add_argument(
+        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+    )
     parser.add_argument(
         "--id-floor",
         type=int,
@@ -32,9 +34,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         type=int,
         metavar="N",
         help="the new epoch: the cluster's highest epoch plus 2. Needed after an earlier restore or recovery, unless "
-        "these directories have run since and still have their file last-epoch",
+        "these directories have been in use since then and still have their file last-epoch",
     )
-    parser.add_argument("--yes", action="store_true", help="accept the losses without a question")
+    parser.add_argument("--yes", action="store_true", help="accept the data loss without asking for confirmation")
     parser.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
 
 

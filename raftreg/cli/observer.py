@@ -26,20 +26,22 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "observer", "add observers: peers near a zone that do not vote", _EXAMPLES)
+    verbs = add_noun(commands, "observer", "add observers: non-voting read replicas near a zone", _EXAMPLES)
     adding = add_command(
         verbs,
         "add",
         "create configuration, certificate and empty store of an observer",
         _add,
-        description="They are in DIR/NAME. DIR is the directory from `raftreg init`, with ca.key. If it has no "
-        "voter's directory any more, list the voters with --peer; one of them must be running. The voters' "
+        description="They are written to DIR/NAME. DIR is the directory from `raftreg init`, with ca.key. If DIR no "
+        "longer contains a voter's directory, list the voters with --peer; one of them must be running. The voters' "
         "configurations don't change.",
         connected=False,
     )
     adding.add_argument("directory", metavar="DIR", type=Path)
     adding.add_argument("observer", metavar="NAME=API_HOST:PORT")
-    adding.add_argument("--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT")
+    adding.add_argument(
+        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+    )
     adding.add_argument("--offline", action="store_true", help="don't check that the address is unused")
 
 

@@ -32,7 +32,9 @@ from raftreg.service.printing import print_table
 from raftreg.stored_peer import StoredPeer
 
 _REWRITE = """\
-Change the voters of a registry that can't run, or their addresses; `peer add` and `peer remove` do it while it runs.
+Change the voters or their addresses offline, if the registry can't run. For a running registry, use `peer add` and
+`peer remove`.
+
 Stop all peers first. Run the command for each peer's directory, with the same list of all new voters; it prints what to
 run on the other machines. If it is interrupted, run it again.
 """
@@ -48,9 +50,14 @@ _EXAMPLES = f"""\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "peer", "show, add, replace and remove voters", _EXAMPLES)
     listing = add_command(
-        verbs, "list", "the voters with address, role, connection, log index and generation of the voter set", _list
+        verbs,
+        "list",
+        "list the voters with address, role, connection, log index and generation of the voter set",
+        _list,
     )
-    listing.add_argument("--offline", action="store_true", help="read the directories at --config instead")
+    listing.add_argument(
+        "--offline", action="store_true", help="read the directories at --config instead of asking the peers"
+    )
     voters.add_verbs(verbs)
     replacing = verbs.choices["replace"]
     replacing.add_argument("--peer", action=_FormerReplace, default=[], help=argparse.SUPPRESS)
@@ -68,7 +75,9 @@ def add(commands: Commands) -> None:
         "directory", metavar="DIR", type=Path, nargs="?", help="directory of the cluster (with ca.key) or of a peer"
     )
     change.add_argument("--config", type=Path, metavar="PATH", help=f"instead of DIR; default ${CONFIG_VARIABLE}")
-    change.add_argument("--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT")
+    change.add_argument(
+        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+    )
     change.add_argument(
         "--after", metavar="SET", help="the former voter set, as printed by the command on the first machine"
     )

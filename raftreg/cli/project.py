@@ -32,7 +32,7 @@ from raftreg.state.schema import Project
 
 _EXAMPLES = """\
   raftreg project list --limit 20
-  raftreg project usage --zone fra                 who uses the disks of a zone
+  raftreg project usage --zone fra                 which projects use a zone's storage
   raftreg project show demo --json
   raftreg project set demo --images 500 --bytes 2TB
   raftreg project set demo --bytes none            remove the limit
@@ -45,36 +45,39 @@ _PAGE_ROWS = 1000
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "project", "show what projects own, and set quotas", _EXAMPLES)
-    listing = add_command(verbs, "list", "projects that own images or have a quota", _list)
-    listing.add_argument("--after", metavar="PROJECT", help="the last project of the page before")
-    listing.add_argument("--limit", type=count, default=50, metavar="N", help="the most projects to show; default 50")
+    listing = add_command(verbs, "list", "list projects that own images or have a quota", _list)
+    listing.add_argument("--after", metavar="PROJECT", help="the last project of the previous page")
+    listing.add_argument("--limit", type=count, default=50, metavar="N", help="show at most N projects; default 50")
     usage = add_command(
         verbs,
         "usage",
-        "the projects with the most image data",
+        "list the projects with the most image data",
         _usage,
-        description="`bytes` counts each copy but those of replication rules. With --zone, all images that have data "
-        "in that zone are read, and all their copies there count. "
-        "Caches and staged data are not included: `zonegw status --json` has them.",
+        description="`bytes` counts all copies except those made by replication rules. With --zone, all images that "
+        "have data in that zone are read, and all their copies there count. Caches and staged data are not included: "
+        "`zonegw status --json` shows them.",
     )
     usage.add_argument("--zone", metavar="ZONE", help="default: all zones")
-    usage.add_argument("--limit", type=count, default=20, metavar="N", help="the most projects to show; default 20")
-    show = add_command(verbs, "show", "what a project owns, and its quota", _show)
-    show.add_argument("project", metavar="PROJECT")
+    usage.add_argument("--limit", type=count, default=20, metavar="N", help="show at most N projects; default 20")
+    show = add_command(verbs, "show", "show what a project owns, and its quota", _show)
+    show.add_argument("project", metavar="PROJECT", help="the project's ID")
     setting = add_command(
         verbs,
         "set",
         "set a project's quota",
         _set,
-        description="A limit without option is not changed. A project that already owns more keeps its images, but "
-        "can't add any.",
+        description="A limit that you don't specify stays unchanged. A project that already owns more keeps its "
+        "images, but can't add any.",
     )
-    setting.add_argument("project", metavar="PROJECT")
-    setting.add_argument("--images", type=_limit, metavar="N", help=f"the most images, or {_NO_LIMIT}")
+    setting.add_argument("project", metavar="PROJECT", help="the project's ID")
+    setting.add_argument("--images", type=_limit, metavar="N", help=f"the maximum number of images, or {_NO_LIMIT}")
     setting.add_argument(
-        "--bytes", type=_size_limit, metavar="SIZE", help=f"the most bytes of all copies: 2TB, 500GiB, or {_NO_LIMIT}"
+        "--bytes",
+        type=_size_limit,
+        metavar="SIZE",
+        help=f"the maximum total size of all copies: 2TB, 500GiB, or {_NO_LIMIT}",
     )
-    setting.add_argument("--dry-run", action="store_true", help="only say what it would do")
+    setting.add_argument("--dry-run", action="store_true", help="show what would change, but change nothing")
     add_exact(setting)
     add_key(setting)
 

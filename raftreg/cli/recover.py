@@ -15,14 +15,14 @@ from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured
 
 _DESCRIPTION = """\
-Begin a new epoch with one surviving voter or a backup, after a majority of the voters was lost for good. The command
+Begin a new epoch with one surviving voter or a backup, after a majority of the voters was permanently lost. The command
 prints what may be lost, and asks before it changes anything. Gateways and other consumers resync automatically.
 
 --from-backup is the same as `raftreg restore`.
 
 The result is a single voter. To create more at once, list all voters with --peer; or add them later with
 `raftreg peer add`.
-Never start a voter of the old epoch again: its machine joins with an empty store.
+Never start a voter of the old epoch again: its machine can rejoin only with an empty store.
 """
 _EXAMPLES = """\
   raftreg recover --from-survivor /srv/registry/a
@@ -34,7 +34,7 @@ def add(commands: Commands) -> None:
     recover = add_command(
         commands,
         "recover",
-        "begin a new epoch from a surviving voter or a backup, after a majority was lost for good",
+        "begin a new epoch from a surviving voter or a backup, after a majority was permanently lost",
         _recover,
         description=_DESCRIPTION,
         examples=_EXAMPLES,

@@ -10,7 +10,7 @@ from raftreg.offline.rejoin import rejoin
 
 _EXAMPLES = """\
   raftreg rejoin /srv/registry/a                   the disk is new and empty
-  raftreg rejoin --replace /srv/registry/a         the store is damaged or too old
+  raftreg rejoin --replace /srv/registry/a         the store is corrupt or too old
 """
 
 

@@ -22,17 +22,18 @@ _SERVERS_SHOWN_MAX = 20
 _HOLDERS_SHOWN_MAX = 10
 _LOST_COLUMNS = ("number", "uuid", "name", "owner", "size")
 _DESCRIPTION = """\
-End a zone for good. This can't be undone, and the zone's name can't be used again: try --dry-run first.
+Retire a zone permanently. This can't be undone, and the zone's name can't be used again: try --dry-run first.
 
-The registry refuses the zone's gateways from now on. Its images get the new home, and its copies are removed from all
-images. Images without a copy in another zone are listed. From feature level 6 on, a zone that has such an image pinned
-in its cache, or has prefetched it, registers it as a copy by itself after the retirement. The other images stay without
-data: an unpinned cache entry is not a copy.
+The registry refuses the zone's gateways from now on. Its images get a new home zone, and its copies are removed from
+all images. Images without a copy in another zone are listed. From feature level 6 on, a zone that has such an image
+pinned in its cache, or has prefetched it, registers it as a copy automatically after the retirement. The other images
+stay without data: an unpinned cache entry is not a copy.
 
-It says which servers can come back, and which replication rules end. If the command is interrupted, run it again.
+The command reports which servers are recoverable, and which replication rules end. If the command is interrupted, run
+it again.
 
 After a restore of the registry, other zones may hold images of this zone that the registry has lost. They register
-these again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
+these images again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
 
 It needs feature level 2 (`raftreg level raise`).
 """
@@ -66,11 +67,15 @@ class Report(TypedDict):
 
 def add(verbs: Commands) -> None:
     retire = add_command(
-        verbs, "retire", "end a zone for good, and give its images a new home", _retire, description=_DESCRIPTION
+        verbs,
+        "retire",
+        "retire a zone permanently, and give its images a new home zone",
+        _retire,
+        description=_DESCRIPTION,
     )
     retire.add_argument("zone", metavar="ZONE")
-    retire.add_argument("--new-home", required=True, metavar="ZONE", help="the home of its images from now on")
-    retire.add_argument("--dry-run", action="store_true", help="only print the report, also for a live zone")
+    retire.add_argument("--new-home", required=True, metavar="ZONE", help="the new home zone of its images")
+    retire.add_argument("--dry-run", action="store_true", help="only print the report; works for a live zone too")
     retire.add_argument("--force", action="store_true", help="even if the zone is live")
 
 
@@ -196,7 +201,7 @@ def _print(report: Report) -> None:
 def _print_servers(report: Report) -> None:
     zone, servers = report["zone"], report["servers"]
     if servers is None:
-        print("which servers come back is unknown below feature level 5")
+        print("which servers are recoverable is unknown below feature level 5")
         return
     exempt = sum(one["state"] in EXEMPT and not one["restorable"] for one in servers)
     servers = [one for one in servers if one["state"] not in EXEMPT or one["restorable"]]
@@ -204,12 +209,12 @@ def _print_servers(report: Report) -> None:
     back = [one for one in servers if one["restorable"]]
     oldest = f", the oldest from {age(max(one['age_s'] or 0 for one in back))} ago" if back else ""
     if worse := [one for one in servers if one["notes"] or not is_current(one)]:
-        print("These servers don't come back, or not from their newest backup, or have a note:")
+        print("These servers are not recoverable, or not from their newest backup, or have a note:")
         print_table(servers_table(sorted(worse, key=lambda one: one["restorable"])[:_SERVERS_SHOWN_MAX]))
     if servers:
-        print(f"`raftreg server list --zone {zone}` has all, and `raftreg server show ID` the backup to start from.")
-    print(f"servers of {zone} that can come back in another zone: {len(back)}{oldest}")
-    print(f"servers of {zone} with backups that can't: {len(servers) - len(back) - without_backup}")
+        print(f"`raftreg server list --zone {zone}` lists all, and `raftreg server show ID` shows the recovery point.")
+    print(f"servers of {zone} that can be restored in another zone: {len(back)}{oldest}")
+    print(f"servers of {zone} that have backups but can't be restored: {len(servers) - len(back) - without_backup}")
     if without_backup:
         print(f"servers of {zone} without a usable backup: {without_backup}")
     if exempt:

@@ -38,18 +38,19 @@ from raftreg.state.schema import Image, Rule
 
 _EXAMPLES = """\
   raftreg rule set backups --property image_type=backup --from fra --to ams --keep 7d
-  raftreg rule set gold --tag gold --copies 2      in two zones, whichever they are
+  raftreg rule set gold --tag gold --copies 2      keep the images in any two zones
   raftreg rule set gold --tag gold --to ams,lon --keep '2 weeks' --dry-run
   raftreg rule list                                each rule, and how many images lack their copies
-  raftreg rule missing backups                     those images
-  raftreg rule cost                                bytes uploaded against bytes stored and sent
-  raftreg rule delete gold                         its copies stay
+  raftreg rule missing backups                     the images that lack a copy
+  raftreg rule cost                                bytes uploaded, compared with bytes stored and sent
+  raftreg rule delete gold                         existing copies remain
 """
 _SET = """\
-Create or replace a rule. It holds for existing images too, and the gateways make the copies by themselves.
+Create or replace a rule. It applies to existing images too, and the gateways make the copies automatically.
 
-An image must be from one of the zones, belong to one of the projects, and have all properties and tags; without any
-of these options the rule covers all images. Each of them, and --to, may be repeated or take a list: a,b.
+The rule covers an image that is from one of the given zones, belongs to one of the given projects, and has all given
+properties and tags. Without these filters, it covers all images. Each filter, and --to, may be repeated or take a list:
+a,b.
 
 The command reads all images to count those that the rule covers, and warns of each option that matches none. It needs
 feature level 4.
@@ -63,33 +64,61 @@ _COSTS = {
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "rule", "keep copies of images in other zones", _EXAMPLES)
+    verbs = add_noun(commands, "rule", "manage replication rules, which copy images to other zones", _EXAMPLES)
     setting = add_command(verbs, "set", "create or replace a replication rule", _set, description=_SET)
     option = setting.add_argument
     option("name", metavar="NAME")
     option("--from", dest="from_zones", action="append", metavar="ZONE", help="images with this home zone")
     option("--project", dest="projects", action="append", metavar="ID", help="images of this project")
-    option("--property", dest="properties", action="append", type=pair, metavar="NAME=VALUE", help="images with it")
+    option(
+        "--property",
+        dest="properties",
+        action="append",
+        type=pair,
+        metavar="NAME=VALUE",
+        help="images with this property",
+    )
     option("--tag", dest="tags", action="append", metavar="TAG", help="images with this tag")
-    option("--to", dest="to_zones", action="append", metavar="ZONE", help="they also live in this zone")
-    option("--copies", type=count, metavar="N", help="they live in N zones, their own included; --to limits the choice")
-    option("--store", type=str.strip, metavar="NAME", help="the copies' data store; default: each zone's default one")
-    option("--keep", dest="keep_s", type=_delay_s, metavar="TIME", help="keep a copy so long after a delete: 12h, 7d")
+    option("--to", dest="to_zones", action="append", metavar="ZONE", help="copy the images to this zone")
+    option(
+        "--copies",
+        type=count,
+        metavar="N",
+        help="keep the images in N zones, including their own; --to limits the choice",
+    )
+    option(
+        "--store",
+        type=str.strip,
+        metavar="NAME",
+        help="the data store for the copies; default: each zone's default store",
+    )
+    option(
+        "--keep",
+        dest="keep_s",
+        type=_delay_s,
+        metavar="TIME",
+        help="retention period of a copy after its image is deleted: 12h, 7d",
+    )
     add_exact(setting)
-    add_command(verbs, "list", "the rules, with the number of images that lack a copy", _list)
-    missing = add_command(verbs, "missing", "the images that lack a copy, the oldest first", _missing)
+    add_command(verbs, "list", "list the rules, with the number of images that lack a copy", _list)
+    missing = add_command(verbs, "missing", "list the images that lack a copy, oldest first", _missing)
     missing.add_argument("name", metavar="NAME")
-    missing.add_argument("--limit", type=count, default=1000, metavar="N", help="the most images; default 1000")
+    missing.add_argument("--limit", type=count, default=1000, metavar="N", help="show at most N images; default 1000")
     add_command(
-        verbs, "cost", "bytes uploaded against bytes stored and sent, by zone", _cost,
-        description="`uploaded` is the size of the images in a zone's deduplicating stores, and `stored` what they "
-        "take. `copied in` is the size of all images that it has ever copied, and `on the link` what that took.",
+        verbs, "cost", "compare bytes uploaded with bytes stored and sent, by zone", _cost,
+        description="`uploaded` is the size of the images in a zone's deduplicating stores, and `stored` is the space "
+        "that they use. `copied in` is the size of all images that the zone has ever copied, and `on the link` is the "
+        "traffic that this caused.",
     )  # fmt: skip
-    deleting = add_command(verbs, "delete", "delete a rule; its copies stay as long as their images", _delete)
+    deleting = add_command(verbs, "delete", "delete a rule; its copies remain until their images are deleted", _delete)
     deleting.add_argument("name", metavar="NAME")
     for command in (setting, deleting):
-        command.add_argument("--dry-run", action="store_true", help="only say what it would do")
-        command.add_argument("--no-count", action="store_true", help="don't read the images; millions take minutes")
+        command.add_argument("--dry-run", action="store_true", help="show what would change, but change nothing")
+        command.add_argument(
+            "--no-count",
+            action="store_true",
+            help="don't count the covered images, which takes minutes for millions of images",
+        )
         add_key(command)
 
 
@@ -259,7 +288,7 @@ def _row(image: Image, rule: str) -> dict[str, Any]:
 def _cost(arguments: argparse.Namespace) -> int:
     activity = ask(arguments, lambda client: client.request("GET", "overview"))["activity"]
     if activity is None:
-        raise errors.Unavailable("the registry's leader has not answered; try again")
+        raise errors.Unavailable("the registry's leader has not responded; try again")
     costs = {
         zone["zone"]: {name: zone["report"] and zone["report"].get(field) for name, field in _COSTS.items()}
         for zone in activity["zones"]

@@ -68,7 +68,8 @@ def changes(old: Rule, new: Rule) -> list[str]:
     if after_s < before_s:
         now = duration_in_words(after_s) if after_s else "no delay"
         found.append(
-            f"--keep gets shorter: {now} in place of {duration_in_words(before_s)}. Existing copies keep their delay."
+            f"--keep gets shorter: {now} in place of {duration_in_words(before_s)}. Existing copies keep their "
+            "retention period."
         )
     if "to_zones" in new and (ended := [zone for zone in old.get("to_zones", ()) if zone not in new["to_zones"]]):
         found.append(f"It makes no more copies in {listed(ended)}. Existing copies stay.")

@@ -17,10 +17,10 @@ _COLUMNS = ("session", "gateway", "zone", "token", "last_sequence", "blocks", "o
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "session", "show the sessions in which gateways send their writes", _EXAMPLES)
-    listing = add_command(verbs, "list", "all sessions by gateway and age; `fenced` has the reason if one ended", _list)
-    listing.add_argument("--gateway", metavar="NAME", help="of this gateway only")
-    listing.add_argument("--live", action="store_true", help="without fenced sessions")
-    show = add_command(verbs, "show", "one session: its last operation, fencing token and live ID blocks", _show)
+    listing = add_command(verbs, "list", "list sessions by gateway and age; `fenced` shows why a session ended", _list)
+    listing.add_argument("--gateway", metavar="NAME", help="only the sessions of this gateway")
+    listing.add_argument("--live", action="store_true", help="leave out fenced sessions")
+    show = add_command(verbs, "show", "show a session's last operation, fencing token and live ID blocks", _show)
     show.add_argument("session", metavar="UUID")
 
 

@@ -47,7 +47,7 @@ def add(commands: Commands) -> None:
         "status",
         "show role, term, log index, last scheduled backup and errors of every peer",
         _status,
-        description="It also names the zones that are away. Exit status 1 if no peer knows a leader.",
+        description="It also names the unreachable zones. Exit status 1 if no peer knows a leader.",
         examples=_EXAMPLES,
     )
 
@@ -65,7 +65,7 @@ def _status(arguments: argparse.Namespace) -> int:
             print(line)
         if has_backup is False:
             print(_NO_BACKUP)
-        for line in ["it is unknown which zones are away"] if away is None else away_lines(away):
+        for line in ["it is unknown which zones are unreachable"] if away is None else away_lines(away):
             print(line)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
@@ -211,7 +211,7 @@ def _title(answers: dict[str, Any]) -> str:
         if not _failed(answer):
             leader, in_force = answer["leader"] or "unknown", answer["level"]["in_force"]
             return f"cluster {answer['cluster_id']}, epoch {answer['epoch']}, leader {leader}, feature level {in_force}"
-    return "no peer answers"
+    return "no peer responds"
 
 
 def row_of(status: dict[str, Any]) -> list[str]:

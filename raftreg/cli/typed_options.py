@@ -22,7 +22,9 @@ from raftreg.state.schema import Image, Rule
 
 
 def add_exact(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--exact", action="store_true", help="commas, spaces, dashes and capitals belong to the values")
+    parser.add_argument(
+        "--exact", action="store_true", help="take values literally, including commas, spaces, dashes and capitals"
+    )
 
 
 def project_id(text: str) -> str:

@@ -49,13 +49,13 @@ def add(commands: Commands) -> None:
     parser = add_command(
         commands,
         "verify",
-        "compare the state digests of all peers, and check their data for damage",
+        "compare the state digests of all peers, and check their data for corruption",
         run,
-        description="Exit status 0 if all peers agree and no data is damaged, otherwise 1. --offline opens the store "
+        description="Exit status 0 if all peers agree and no data is corrupt, otherwise 1. --offline opens the store "
         "in DIR read-only, while its peer is stopped; it needs memory for all images.",
         examples=_EXAMPLES,
     )
-    parser.add_argument("--scrub", action="store_true", help="let every peer read its rows and archive files first")
+    parser.add_argument("--scrub", action="store_true", help="make every peer read its rows and archive files first")
     parser.add_argument("--offline", type=Path, metavar="DIR", help="check the store of this stopped peer instead")
 
 
@@ -270,8 +270,8 @@ def _offline(arguments: argparse.Namespace) -> int:
         for finding in report.findings:
             print(finding)
         for name in report.archive_missing:
-            print(f"archive file {name} is missing or damaged")
+            print(f"archive file {name} is missing or corrupt")
         lacking = "the database is sound: start the peer, then `raftreg verify --scrub` has it fetch these files"
         sound = lacking if report.archive_missing else "sound"
-        print("damaged: move the directory away and run `raftreg rejoin`" if report.findings else sound)
+        print("corrupt: move the directory away and run `raftreg rejoin`" if report.findings else sound)
     return FAILED if report.findings or report.archive_missing else DONE

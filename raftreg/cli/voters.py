@@ -48,10 +48,10 @@ def add_verbs(verbs: Commands) -> None:
         verbs, "replace", "replace a voter, for example a dead machine, while the registry runs", _replace,
         description=_REPLACE,
     )  # fmt: skip
-    replacing.add_argument("old", metavar="OLD")
-    replacing.add_argument("name", metavar="NEW", help="the name of the new voter; it may be the same")
+    replacing.add_argument("old", metavar="OLD", help="the voter to remove")
+    replacing.add_argument("name", metavar="NEW", help="the name of the new voter; it may be the old voter's name")
     moving = add_command(
-        verbs, "move", "tell the others that a peer has other addresses", _move,
+        verbs, "move", "announce a peer's new addresses to the other peers", _move,
         description="Then correct `listen` under [raft] and [api] in the peer's own raftreg.toml, and restart it.",
     )  # fmt: skip
     moving.add_argument("name", metavar="NAME")
@@ -60,10 +60,12 @@ def add_verbs(verbs: Commands) -> None:
         parser.add_argument("--api", required=True, metavar="HOST:PORT", help="its address for clients")
     for parser in (adding, replacing):
         parser.add_argument(
-            "--no-wait", action="store_true", help="end at once; `raftreg peer promote` then makes it a voter"
+            "--no-wait",
+            action="store_true",
+            help="return immediately; promote the peer later with `raftreg peer promote`",
         )
     for verb, text, run in (
-        ("promote", "make a new peer that has caught up a voter; `peer add` does it by itself", _promote),
+        ("promote", "promote a new peer to voter once it has caught up; `peer add` does this automatically", _promote),
         ("remove", "remove a voter, which may be dead, while the registry runs", _remove),
     ):
         parser = add_command(verbs, verb, text, run)
@@ -158,7 +160,7 @@ async def _voters(registry: Client) -> dict[str, dict[str, Any]]:
         if all(voter["connected"] is not None for voter in voters.values()):
             return voters
         await asyncio.sleep(_POLL_S)
-    raise errors.NoQuorum("no leader answers, so nothing was changed; see `raftreg status`")
+    raise errors.NoQuorum("no leader responds, so nothing was changed; see `raftreg status`")
 
 
 def _say(arguments: argparse.Namespace, text: str) -> None:

@@ -40,12 +40,12 @@ def add(commands: Commands) -> None:
     add_command(
         verbs,
         "list",
-        "all zones; `live`: the registry has heard from a gateway within the lease",
+        "list all zones; a zone is `live` if one of its gateways has sent a heartbeat within the lease",
         _list,
         description="A gateway that is `away` has sent no heartbeat within the lease. A group counts as one gateway. "
-        "`endpoint` is the one of `zone add`, or else where the gateways serve other zones.",
+        "`endpoint` is the URL given to `zone add`, or else the address at which the gateways serve other zones.",
     )
-    show = add_command(verbs, "show", "one zone with its gateways", _show)
+    show = add_command(verbs, "show", "show a zone with its gateways", _show)
     show.add_argument("zone", metavar="ZONE")
     adding = add_command(
         verbs,

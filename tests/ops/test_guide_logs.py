@@ -43,13 +43,13 @@ def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_
         assert "guessed" not in log
         assert all(re.match(r'\d{4}-\d\d-\d\d |{"time":', line) for line in log.splitlines()), "each line has a time"
 
-        assert "damaged or missing: 0" in guide.run("logs.md", "Who uses the disk?", "Are the image data intact?")
+        assert "corrupt or missing: 0" in guide.run("logs.md", "Who uses the disk?", "Are the image data intact?")
 
         upload = '-H "X-Auth-Token: $TOKEN" -H "Content-Type: application/octet-stream" -X PUT -d data'
         formats = '{"disk_format": "raw", "container_format": "bare"}'
         guide.sh(f"""IMAGE=$(curl -sf $API -H "X-Auth-Token: $TOKEN" -d '{formats}' | jq -r .id)""", on=GATEWAY)
         guide.sh(f"curl -sf {upload} $API/$IMAGE/file", on=GATEWAY)
-        assert "damaged or missing: 0" in guide.sh("zonegw data verify", on=GATEWAY)
+        assert "corrupt or missing: 0" in guide.sh("zonegw data verify", on=GATEWAY)
         (file,) = guide.path("/var/lib/zonegw", GATEWAY).glob("data/??/*")
         file.write_bytes(b"rust")
         assert "are damaged" in guide.sh("zonegw data verify", on=GATEWAY, status=1)

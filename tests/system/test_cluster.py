@@ -115,8 +115,8 @@ def test_the_story_runs_and_succeeds(story: subprocess.Popen[bytes]) -> None:
     output, _ = story.communicate(timeout=STORY_TIMEOUT_S)
     assert story.returncode == 0, output.decode()
     assert "images acknowledged" in output.decode()
-    assert "The base image downloads in fra at its first use" in output.decode()
-    assert "All 7 backups download in fra" in output.decode()
+    assert "The base image is downloaded in fra for the first time" in output.decode()
+    assert "All 7 backups are downloaded in fra" in output.decode()
 
 
 @pytest.mark.timeout(2 * STORY_TIMEOUT_S)

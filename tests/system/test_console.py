@@ -104,7 +104,7 @@ async def create(api: ImagesApi, name: str) -> dict[str, Any]:
 @pytest.mark.release
 async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Cluster, open_page: Open) -> None:
     page, ams = await open_page(cluster.consoles["registry"]), await open_page(cluster.consoles["ams"])
-    await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
+    await expect(page.locator("#verdict")).to_have_text("All peers and zones are healthy")
     await expect(tile(ams, "State")).to_have_text("online")
     assert "token" not in page.url
 
@@ -132,7 +132,7 @@ async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Clus
     await expect(page.locator("#verdict")).to_contain_text("The registry has no leader")
     await expect(page.get_by_role("rowheader").first).to_have_text("made offline")
     await asyncio.to_thread(cluster.start_and_wait, leader, second)
-    await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
+    await expect(page.locator("#verdict")).to_have_text("All peers and zones are healthy")
 
 
 @pytest.mark.release
@@ -143,7 +143,7 @@ async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_le
     await expect(page.get_by_role("region", name="Zones", exact=True)).to_contain_text("3 of 3 gateways")
     cluster.processes[CONSOLE].send(signal.SIGSTOP)
     try:
-        await expect(page.locator("#gone")).to_contain_text("does not answer. What you see is from")
+        await expect(page.locator("#gone")).to_contain_text("does not respond. What you see is from")
         await expect(page).to_have_title("(!) Not live")
     finally:
         cluster.processes[CONSOLE].send(signal.SIGCONT)

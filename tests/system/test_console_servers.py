@@ -187,7 +187,7 @@ async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud
     await cloud.looks_well("stopped")
 
     await cloud.client.forget_servers([{"server": "web-1", "project": "demo"}], runs_of="ams")
-    await cloud.says("good", "All peers and zones are well")
+    await cloud.says("good", "All peers and zones are healthy")
     await expect(cloud.part("tbody tr")).to_have_count(2)
     await cloud.looks_well("only_exempt")
 
@@ -217,7 +217,7 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
         await live_zones(cloud.client, "fra")
         await cloud.rule_is("replicated")
         await cloud.lease_ends(zone)
-        await cloud.says("bad", "1 server at risk: a zone is away")
+        await cloud.says("bad", "1 server at risk: a zone is unreachable")
         await expect(cloud.part("tbody")).to_contain_text(f"zone {zone} is away since")
         await cloud.rule_is("zone away")
     await cloud.looks_well("zone_away")
@@ -277,7 +277,7 @@ async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: 
 
         await cloud.client.raise_level()
         await expect(cloud.part(".panel-head")).to_contain_text("No server has a backup yet")
-        await cloud.says("good", "All peers and zones are well")
+        await cloud.says("good", "All peers and zones are healthy")
         await cloud.looks_well("no_server")
 
         await cloud.page.route("**/overview", as_before_servers)

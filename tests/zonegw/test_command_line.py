@@ -74,7 +74,7 @@ async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(
     assert await asyncio.to_thread(main, ["status", "--endpoint", zone.url]) == 0
     assert "gateway fra-1" in capsys.readouterr().out
     assert main(["status", "--endpoint", "http://127.0.0.1:abc"]) == 1
-    assert "does not answer" in capsys.readouterr().err
+    assert "does not respond" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -102,7 +102,7 @@ async def test_data_that_changed_on_the_disk_are_found(tmp_path: Path) -> None:
         rotten = await zone.create_active(b"data")
         file = only_file(tmp_path)
         intact, empty = await zone.create_active(b"more"), await zone.create()
-        assert await zonegw(tmp_path, "data", "verify") == "copies intact: 2, damaged or missing: 0\n"
+        assert await zonegw(tmp_path, "data", "verify") == "copies intact: 2, corrupt or missing: 0\n"
         file.write_bytes(b"rust")
         assert "are damaged" in await zonegw(tmp_path, "data", "verify", rotten["id"], status=1)
         # That has begun a scrub, which may have set the file aside by now.

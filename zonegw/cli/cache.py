@@ -19,7 +19,7 @@ _EXAMPLES = """\
   zonegw cache evict 0b1c2d3e-0000-4000-8000-00000000000a
 """
 _VERBS = {
-    "pin": "fetch an image's data and keep them until it is unpinned or deleted",
+    "pin": "fetch an image's data and keep them until the image is unpinned or deleted",
     "unpin": "allow the cache to evict the image's data again",
     "evict": "remove the image's data from the cache now",
     "prefetch": "fetch the image's data in the background",
@@ -27,7 +27,7 @@ _VERBS = {
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "cache", "cached image data of other zones", _EXAMPLES)
+    verbs = add_noun(commands, "cache", "manage the cache of image data from other zones", _EXAMPLES)
     add_verb(verbs, "list", "list images that are cached, pinned or being fetched", _list)
     for name, text in _VERBS.items():
         verb = add_verb(verbs, name, text, _change)

@@ -33,7 +33,10 @@ _EXAMPLES = """\
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "config", "check the configuration of a gateway, or describe its keys", _EXAMPLES)
-    text = "list all mistakes in the keys, files, certificate, addresses and stores; the gateway may be running"
+    text = (
+        "check the settings, files, certificate, addresses and data stores, and list all errors; the gateway may be "
+        "running"
+    )
     add_witness(add_verb(verbs, "check", text, _check))
     keys.add(verbs)
 

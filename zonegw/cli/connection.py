@@ -84,15 +84,17 @@ def add_config(command: argparse.ArgumentParser) -> None:
 
 def add_login(add: Callable[..., object]) -> None:
     """Add the options of the `openstack` command that choose the cloud. `add` is an `add_argument`."""
-    add("--os-cloud", metavar="NAME", help="a cloud of clouds.yaml; default: $OS_CLOUD, or the other variables OS_*")
-    text = "default: $OS_REGION_NAME, or that of the cloud"
+    add("--os-cloud", metavar="NAME", help="a cloud in clouds.yaml; default: $OS_CLOUD, or the other OS_* variables")
+    text = "default: $OS_REGION_NAME, or the region in clouds.yaml"
     add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
-    text = "the CA of OpenStack's services; default: $OS_CACERT, or that of the cloud"
+    text = "the CA of OpenStack's services; default: $OS_CACERT, or the CA in clouds.yaml"
     add("--os-cacert", metavar="FILE", default=os.environ.get("OS_CACERT"), help=text)
 
 
 def add_witness(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--witness", action="store_true", help="this peer of a group only votes, and is no gateway")
+    command.add_argument(
+        "--witness", action="store_true", help="this peer is a witness: it votes in a group, but serves no images"
+    )
 
 
 # The gateway.
@@ -161,8 +163,8 @@ def exchange(
         yield connection.getresponse()
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise RuntimeError(
-            f"no answer from {directory / SOCKET} ({cause_of(error)}): this command needs the running "
-            "gateway; start it, and run the command as the user who owns its data directory"
+            f"no response from {directory / SOCKET} ({cause_of(error)}): this command needs the running gateway; "
+            "start it, and run the command as the user who owns its data directory"
         ) from error
     finally:
         connection.close()

@@ -22,49 +22,59 @@ _EXAMPLES = """\
   zonegw data deleted list                                        what is retained, why, and until when
   zonegw data deleted purge 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw data deleted purge --project 0b7e54a1d3c84e6e9a2f61c08d4b93f5
-  zonegw data deleted release                                     make room while the zone is cut off
+  zonegw data deleted release                                     free space during a partition
   zonegw data undelete 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw data remove 0b1c2d3e-0000-4000-8000-00000000000a         a copy that a rule protects
 """
-_RISK = "an image that another zone has protected meanwhile comes back without its data"
+_RISK = "an image that another zone has protected meanwhile reappears without its data"
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "data", "image data in the stores of this zone", _EXAMPLES)
+    verbs = add_noun(commands, "data", "check, repair and remove the image data of this zone", _EXAMPLES)
     verify.add(verbs)
     incomplete.add(verbs)
     dedup.add(verbs)
-    add_verb(verbs, "scrub", "begin the search for damaged data now; they are replaced by good copies", _scrub)
+    add_verb(verbs, "scrub", "start a scrub now: it finds corrupt data and repairs them from intact copies", _scrub)
     _add_orphan(verbs)
     _add_deleted(verbs)
-    undelete = add_verb(verbs, "undelete", "create a new image from a deleted one whose data are kept", _undelete)
+    undelete = add_verb(verbs, "undelete", "create a new image from a deleted image whose data are retained", _undelete)
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
     remove = add_verb(
-        verbs, "remove", "remove this zone's copy despite a rule; the image's zone must be there", _remove
+        verbs,
+        "remove",
+        "remove this zone's copy even if a rule protects it; the image's zone must be reachable",
+        _remove,
     )
     remove.add_argument("image", metavar="IMAGE", help="UUID")
 
 
 def _add_orphan(verbs: Commands) -> None:
-    text = "data that belong to no image"
+    text = "list and delete orphans: data that belong to no image"
     orphan = verbs.add_parser("orphan", help=text, description=text).add_subparsers(required=True, metavar="VERB")
-    listing = add_verb(orphan, "list", "list orphans, with the image that had them, if known", _list_orphans)
-    listing.add_argument("--older-than", type=float, metavar="HOURS")
-    delete = add_verb(orphan, "delete", "delete orphans by key, or all of some age", _delete)
-    delete.add_argument("keys", nargs="*", metavar="KEY")
+    listing = add_verb(orphan, "list", "list orphans, with the image that they belonged to, if known", _list_orphans)
+    listing.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
+    delete = add_verb(orphan, "delete", "delete orphans, by key or by age", _delete)
+    delete.add_argument("keys", nargs="*", metavar="KEY", help="as shown by `zonegw data orphan list`")
     delete.add_argument("--all", action="store_true", help="all orphans that are old enough; needs --older-than")
-    delete.add_argument("--older-than", type=float, metavar="HOURS")
+    delete.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
 
 
 def _add_deleted(verbs: Commands) -> None:
-    text = "retained data: of deleted images, and of images that a restored registry has lost"
+    text = "manage the retained data of deleted images, and of images that a restored registry has lost"
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
-    add_verb(deleted, "list", "list them, each with its reasons and what ends these", _list_deleted)
+    add_verb(deleted, "list", "list retained data, with why and until when they are retained", _list_deleted)
     purge = add_verb(deleted, "purge", "remove the data now", _purge).add_mutually_exclusive_group(required=True)
     purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID")
-    purge.add_argument("--project", metavar="ID", help="all of this project, but the last copies of its servers")
-    release = add_verb(deleted, "release", "remove the data that wait for the registry, where that is safe", _release)
-    release.add_argument("--yes", action="store_true", help=f"also last copies: {_RISK}")
+    purge.add_argument(
+        "--project", metavar="ID", help="all retained data of this project, except the last copies of its servers"
+    )
+    release = add_verb(
+        deleted,
+        "release",
+        "remove the data of deleted images without the registry's confirmation, where that is safe",
+        _release,
+    )
+    release.add_argument("--yes", action="store_true", help=f"also remove last copies; the risk is that {_RISK}")
 
 
 def _list_orphans(arguments: argparse.Namespace) -> int:
@@ -127,12 +137,17 @@ def _release(arguments: argparse.Namespace) -> int:
         f"{len(rows)} images, {decimal(sum(row['size'] for row in rows))}"
         for rows in (document["released"], document["held"])
     )
-    rest = [f"kept: {held}. These are last copies. --yes releases them too, but {_RISK}"] if document["held"] else []
+    rest = (
+        [f"retained: {held}. These are last copies. --yes releases them too, but {_RISK}"] if document["held"] else []
+    )
     return show(arguments, document, f"released: {released}", *rest)
 
 
 def _scrub(arguments: argparse.Namespace) -> int:
-    text = "the scrub of this gateway and of shared stores has begun; `zonegw status` shows damage that is not repaired"
+    text = (
+        "the scrub of this gateway and of shared stores has begun; `zonegw status` shows corruption that is not "
+        "repaired"
+    )
     return show(arguments, ask(arguments, "POST", "/data/scrub"), text)
 
 
@@ -150,7 +165,7 @@ def _purge(arguments: argparse.Namespace) -> int:
         return show(arguments, document, f"the data of image {document['image']} are being removed{was_last}")
     rows = [row for row in ask(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project]
     if not rows:
-        raise RuntimeError("no deleted image of this project is kept here: see `zonegw data deleted list`")
+        raise RuntimeError("no deleted image of this project is retained here: see `zonegw data deleted list`")
     purged = [ask(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")]
     line = f"the data of {len(purged)} images are being removed; {len(rows) - len(purged)} last copies stay"
     return show(arguments, {"purged": purged}, line)

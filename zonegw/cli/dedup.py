@@ -27,34 +27,35 @@ from zonegw.stores.interface import is_key
 from zonegw.stores.sparse import write_sparse
 
 _CONVERT = """\
-Rewrite the images of a store as its setting `deduplicate` says: as chunks if it is true, otherwise whole.
+Rewrite the images of a store to match its setting `deduplicate`: as chunks if it is true, otherwise whole.
 
-The gateway must be running, and reach the registry. It converts one image after the other, and goes on if this command
-is interrupted. Running it again shows the progress, or converts what is left. The exit status is 1 if an image failed.
+The gateway must be running and connected to the registry. It converts one image at a time, and continues if this
+command is interrupted. Running it again shows the progress, or converts what is left. The exit status is 1 if an image
+failed.
 """
 _EXTRACT = """\
 Write a deduplicated image to a file, from its store alone. Without IMAGE, list the images.
 
 It needs no gateway, registry or database, and changes nothing in the store. With --store, only the [[stores]] of the
-configuration are read. The exit status is 0 only if the file is complete and has the image's sha512. Of a damaged image
-the file gets all that is left, with zeros in the gaps; the gaps are listed, and the exit status is 1.
+configuration are read. The exit status is 0 only if the file is complete and has the image's sha512. If the image is
+corrupt, the file gets all intact parts, with zeros in the gaps; the gaps are listed, and the exit status is 1.
 """
 _LOOK_S = 0.25
 _GAPS_SHOWN = 20
 
 
 def add(verbs: Commands) -> None:
-    text = "deduplicate the images of a store, or make them whole again"
+    text = "deduplicate the images of a data store, or undo their deduplication"
     convert = add_verb(verbs, "convert", text, _convert, description=_CONVERT)
     convert.add_argument("store", metavar="STORE", help="its name in [[stores]]")
     text = "write a deduplicated image to a file, without a gateway"
     extract = add_verb(verbs, "extract", text, _extract, description=_EXTRACT)
     extract.add_argument(
-        "image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data, which is found faster"
+        "image", metavar="IMAGE", nargs="?", help="the image's UUID, or the key of its data, which is faster to find"
     )
     extract.add_argument("--output", type=Path, metavar="FILE", help="the new file")
     source = extract.add_mutually_exclusive_group(required=True)
-    source.add_argument("--store", metavar="NAME", help="a store of the configuration")
+    source.add_argument("--store", metavar="NAME", help="a data store in the configuration")
     text = "the directory of a store; repeat it for the disks of a group"
     source.add_argument("--directory", type=Path, action="append", metavar="DIR", help=text)
 
@@ -137,7 +138,7 @@ async def _from_store(arguments: argparse.Namespace) -> int:
     document = _row(manifest) | {"is_complete": not gaps, "gaps": listed}
     if not gaps:
         return show(arguments, document, f"{arguments.output}: {decimal(manifest.size)}, with the right sha512")
-    lines = [f"{gap['size']} bytes at offset {gap['offset']}: {gap['object']} is damaged or missing" for gap in listed]
+    lines = [f"{gap['size']} bytes at offset {gap['offset']}: {gap['object']} is corrupt or missing" for gap in listed]
     if len(lines) > _GAPS_SHOWN:
         lines[_GAPS_SHOWN:] = [f"and {len(lines) - _GAPS_SHOWN} more gaps: --json lists all"]
     lost = f"{decimal(sum(gap.end - gap.start for gap in gaps))} of {decimal(manifest.size)}"
@@ -189,7 +190,7 @@ def _list(arguments: argparse.Namespace, found: dict[str, Manifest | None]) -> i
     for row in rows:
         created = moment(row["created_us"]) if row["created_us"] else ""
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
-    warnings = [f"the manifest {key} is damaged" for key in damaged]
+    warnings = [f"the manifest {key} is corrupt" for key in damaged]
     if not found and arguments.directory:
         warnings.append(
             "if you expected images: --directory takes the `directory` of a store, such as /var/lib/zonegw/data"

@@ -47,27 +47,27 @@ def add(commands: Commands) -> None:
 
     dry_run = "only show what would be done"
     importing = verb(
-        "import", "bring Glance's images into the catalogue; repeat it for what has changed", _import, dry_run=dry_run,
+        "import", "import Glance's images; run it again to import later changes", _import, dry_run=dry_run,
         replace_metadefs="replace metadata definitions that differ from Glance's, in all zones",
-        replace="with --image: take Glance's version, also if the image was changed or deleted here",
-        accept_data="with --image: its data are right though they lack Glance's hashes; measure new ones",
+        replace="with --image: take Glance's version, even if the image was changed or deleted here",
+        accept_data="with --image: accept data that don't match Glance's hashes, and compute new hashes",
     )  # fmt: skip
     verifying = verb(
         "verify", "compare each image with Glance's, field by field", _verify,
         data="also download all data from both sides, and compare them",
     )  # fmt: skip
     finishing = verb(
-        "finish", "verify, then make Glance's data this zone's own; there is no undo after it", _finish,
-        dry_run=dry_run, force="list the problems, and finish anyway; Glance is asked only with --endpoint",
+        "finish", "verify, then take ownership of Glance's data; this can't be undone", _finish,
+        dry_run=dry_run, force="list the problems, and finish anyway; Glance is contacted only with --endpoint",
     )  # fmt: skip
     exporting = verb(
-        "export", "bring the images that were made or changed here into a Glance", _export, dry_run=dry_run,
-        all="also write the images that were not changed here, for a new Glance",
+        "export", "export the images that were created or changed here to Glance", _export, dry_run=dry_run,
+        all="also export the images that were not changed here, for a new Glance",
         delete="delete in Glance the images that were deleted here",
     )  # fmt: skip
     undoing = verb(
-        "undo", "take the imported images out of the catalogue; Glance keeps all", _undo, dry_run=dry_run,
-        force="also images that were changed or deleted here",
+        "undo", "remove the imported images from the catalogue; Glance keeps them", _undo, dry_run=dry_run,
+        force="also remove images that were changed or deleted here",
     )  # fmt: skip
     for parser in (importing, verifying, exporting):
         text = "only this image; may be repeated"
@@ -75,7 +75,7 @@ def add(commands: Commands) -> None:
     for parser in (importing, verifying, finishing, exporting, undoing):
         text = "accept the problems with this ID, such as an image's UUID; may be repeated"
         parser.add_argument("--waive", action="append", default=[], metavar="ID", help=text)
-        text = "the same for the ID in each line of this file; # begins a comment"
+        text = "like --waive, for the ID on each line of this file; # begins a comment"
         parser.add_argument("--waive-file", action="extend", dest="waive", type=_lines, metavar="FILE", help=text)
     for parser in (importing, verifying, finishing, exporting):
         _add_login(parser)
@@ -194,12 +194,13 @@ def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
         with _glance(arguments) as glance:
             if is_open and not arguments.endpoint:
                 raise RuntimeError(
-                    "nothing was finished: the cloud still leads clients to Glance, where a delete would remove this "
-                    "zone's data. Freeze Glance and switch the endpoint, then give Glance's address with --endpoint"
+                    "takeover not completed: the cloud still directs clients to Glance, where a delete would remove "
+                    "this zone's data. Freeze Glance and switch the endpoint, then give Glance's address with "
+                    "--endpoint"
                 )
             prove_complete(glance, gateway, report)
         if report.problems:
-            raise RuntimeError("nothing was finished: mend these problems, or accept each with --waive ID")
+            raise RuntimeError("takeover not completed: fix these problems, or accept each with --waive ID")
     report.clear_counts()
     if is_open:
         finish(gateway, report, dry_run=arguments.dry_run)

@@ -27,43 +27,73 @@ _LEADER_EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "group", "the gateways of this zone as one group", _GROUP_EXAMPLES)
-    init = add_verb(verbs, "init", "make this stopped gateway the first peer of a group, with all that it has", _init)
+    verbs = add_noun(
+        commands, "group", "set up a group of gateways, for high availability in this zone", _GROUP_EXAMPLES
+    )
+    init = add_verb(
+        verbs, "init", "make this stopped gateway the first peer of a group; it keeps its state and data", _init
+    )
     _add_addresses(init, needs_api=True)
     authority = add_verb(
-        verbs, "authority", "create the certificate authority for the declared gateways of one zone", _authority,
-        description="Give both files to all gateways of the zone, as group.authority. A repetition changes nothing.",
+        verbs, "authority", "create the certificate authority for a group with static membership", _authority,
+        description="Give both files to all gateways of the zone, as group.authority. Running the command again "
+        "changes nothing.",
     )  # fmt: skip
     authority.add_argument("directory", metavar="DIR", type=Path)
 
-    verbs = add_noun(commands, "peer", "the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
+    verbs = add_noun(commands, "peer", "manage the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
     add_verb(verbs, "list", "show the peers, their roles, and how far they lag", _list)
     adding = add_verb(verbs, "add", "add a peer, and print the token with which its machine joins", _add)
     _add_addresses(adding)
-    adding.add_argument("--witness", action="store_true", help="it only votes, and has no --api")
+    adding.add_argument("--witness", action="store_true", help="add a witness, which only votes and needs no --api")
     _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move))
-    removing = add_verb(verbs, "remove", "remove a peer for good, which may be dead", _remove)
+    removing = add_verb(verbs, "remove", "remove a peer permanently, even if it is down", _remove)
     removing.add_argument("name", metavar="NAME")
-    removing.add_argument("--force", action="store_true", help="also if it has the only copy of image data")
+    removing.add_argument("--force", action="store_true", help="even if it has the only copy of image data")
 
-    verbs = add_noun(commands, "leader", "the gateway that runs the writes of this zone", _LEADER_EXAMPLES)
-    transfer = add_verb(verbs, "transfer", "let another gateway lead, without a failed request", _transfer)
-    transfer.add_argument("name", metavar="NAME", nargs="?", help="default: the one with the longest log")
-
-    joining = add_verb(commands, "join", "prepare this machine with the token of `zonegw peer add`", _join)
-    joining.add_argument("token", metavar="TOKEN", help="- reads it from standard input, so that `ps` doesn't show it")
-    add_witness(joining)
-    add_witness(add_verb(commands, "rejoin", "prepare a peer whose data_dir was lost, for the others to fill", _rejoin))
-    recovering = add_verb(
-        commands, "recover", "go on with this stopped gateway alone, after a majority is lost for good", _recover
+    verbs = add_noun(
+        commands, "leader", "change the group's leader, which handles this zone's writes", _LEADER_EXAMPLES
     )
-    recovering.add_argument("--yes", action="store_true", help="do it; without this, only show what the gateway holds")
+    transfer = add_verb(verbs, "transfer", "transfer leadership to another gateway; no request fails", _transfer)
+    transfer.add_argument(
+        "name", metavar="NAME", nargs="?", help="the new leader; default: the gateway with the longest log"
+    )
+
+    joining = add_verb(
+        commands, "join", "prepare this machine to join a group, with the token from `zonegw peer add`", _join
+    )
+    joining.add_argument(
+        "token", metavar="TOKEN", help="use - to read the token from standard input, so that `ps` doesn't show it"
+    )
+    add_witness(joining)
+    add_witness(
+        add_verb(commands, "rejoin", "prepare a peer that lost its data_dir to catch up from the other peers", _rejoin)
+    )
+    recovering = add_verb(
+        commands,
+        "recover",
+        "make this stopped gateway the group's only peer, after a majority was permanently lost",
+        _recover,
+    )
+    recovering.add_argument(
+        "--yes", action="store_true", help="carry out the recovery; without --yes, only show what the gateway holds"
+    )
 
 
 def _add_addresses(verb: argparse.ArgumentParser, *, needs_api: bool = False) -> None:
-    verb.add_argument("name", metavar="NAME", help="the peer's name in the group, for example that of its host")
-    verb.add_argument("--raft", metavar="HOST:PORT", required=True, help="where others reach its group.raft_listen")
-    verb.add_argument("--api", metavar="HOST:PORT", required=needs_api, help="where others reach its group.api_listen")
+    verb.add_argument("name", metavar="NAME", help="the peer's name in the group, for example its host name")
+    verb.add_argument(
+        "--raft",
+        metavar="HOST:PORT",
+        required=True,
+        help="the address at which other peers reach its group.raft_listen",
+    )
+    verb.add_argument(
+        "--api",
+        metavar="HOST:PORT",
+        required=needs_api,
+        help="the address at which other peers reach its group.api_listen",
+    )
 
 
 def _init(arguments: argparse.Namespace) -> int:

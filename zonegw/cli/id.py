@@ -12,8 +12,8 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "id", "image numbers, which the registry grants to the gateway in blocks", _EXAMPLES)
-    add_verb(verbs, "status", "show the ID blocks, how long they last, and images that got another number", _status)
+    verbs = add_noun(commands, "id", "inspect the ID blocks from which this gateway numbers its images", _EXAMPLES)
+    add_verb(verbs, "status", "show the ID blocks, how long they last, and images that were renumbered", _status)
 
 
 def _status(arguments: argparse.Namespace) -> int:

@@ -6,15 +6,15 @@ from typing import Any
 from zonegw.cli.connection import Commands, add_verb, ask, moment, show
 
 _DESCRIPTION = """\
-List the active images that are empty, and the backups, snapshots and shelved images that can't be their format.
+List active images that are empty, and backups, snapshots and shelved images that don't match their disk format.
 
-Glance and releases before 0.3.0 accepted the rest of a file when Nova repeated a failed upload. Nothing changes in the
+Glance and releases before 0.3.0 accepted a truncated file when Nova retried a failed upload. Nothing changes in the
 gateway, which must be running. Run it in each zone. A raw image that lacks its beginning is found only if its size is
 impossible for its server's disk. The exit status is 1 if an image is listed, or if the command fails.
 """
 # The lists of images, with their headings.
 _KINDS = {
-    "incomplete": "Incomplete: no server can come back from these. Back up their servers again, or upload them again:",
+    "incomplete": "Incomplete: these can't restore a server. Back up their servers again, or upload them again:",
     "suspect": "Suspect: these are incomplete, unless the flavor's disk is 0 or the hypervisor packs raw snapshots. "
     "Back up their servers again, and boot an image before you delete it:",
     "unreadable": "Not checked, because their data can't be read now (see `zonegw status`):",
@@ -22,7 +22,7 @@ _KINDS = {
 
 
 def add(verbs: Commands) -> None:
-    text = "list active backups and other images that are empty or can't be their format"
+    text = "list active backups and other images that are empty or don't match their disk format"
     add_verb(verbs, "incomplete", text, _list, description=_DESCRIPTION)
 
 

@@ -38,14 +38,22 @@ _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
 def add(commands: Commands) -> None:
     init = add_verb(
-        commands, "init", "set up a new gateway with the token of `raftreg gateway add`", _init,
+        commands, "init", "set up a new gateway with the token from `raftreg gateway add`", _init,
         description="Set up a new gateway: fetch its certificate from the registry, and write it beside a commented "
-        f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. With the "
-        "same arguments again, it changes nothing.",
+        f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. Running it "
+        "again with the same arguments changes nothing.",
     )  # fmt: skip
     mode = init.add_mutually_exclusive_group(required=True)
-    mode.add_argument("--join", metavar="TOKEN", help="- reads it from standard input, so that `ps` doesn't show it")
-    mode.add_argument("--dry-run", action="store_true", help="only print what --from-glance carries over, and what not")
+    mode.add_argument(
+        "--join",
+        metavar="TOKEN",
+        help="the join token; use - to read it from standard input, so that `ps` doesn't show it",
+    )
+    mode.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="only print which settings --from-glance carries over, and which it leaves out",
+    )
     init.add_argument(
         "--from-glance", metavar="FILE", type=Path, action="append",
         help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
@@ -55,26 +63,37 @@ def add(commands: Commands) -> None:
     init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
     init.add_argument(
         "--address", metavar="HOST", type=_host,
-        help="at which other zones reach this machine; default: the address from which it reaches the registry",
+        help="the address at which other zones reach this machine; default: the address from which it reaches the "
+        "registry",
     )  # fmt: skip
     init.add_argument(
         "--listen", metavar="HOST:PORT", type=_listen,
-        help=f"of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a proxy on this "
-        "machine is trusted",
+        help=f"listen address of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a "
+        "proxy on this machine is trusted",
     )  # fmt: skip
     init.add_argument(
         "--interzone-port", metavar="PORT", type=_port,
-        help=f"at which other zones reach --address; default: that of --interzone-listen, or {INTERZONE_PORT}",
+        help="the port at which other zones reach --address; default: the port of --interzone-listen, or "
+        f"{INTERZONE_PORT}",
     )  # fmt: skip
     for flag, text in (
-        ("--interzone-listen", "for other zones, if it is not --address with --interzone-port, as behind NAT"),
-        ("--monitoring-listen", "for metrics and health checks without a token; default: none"),
-        ("--group-raft-listen", "for the log of a group of gateways; default: the gateway is in no group"),
-        ("--group-api-listen", "for requests and image data within that group"),
+        (
+            "--interzone-listen",
+            "listen address for other zones, if it differs from --address and --interzone-port, as behind NAT",
+        ),
+        ("--monitoring-listen", "listen address for metrics and health checks without a token; default: none"),
+        (
+            "--group-raft-listen",
+            "listen address for Raft traffic in a group of gateways; default: the gateway is in no group",
+        ),
+        ("--group-api-listen", "listen address for requests and image data within that group"),
     ):
         init.add_argument(flag, metavar="HOST:PORT", type=_listen, help=text)
     init.add_argument(
-        "--data-dir", metavar="DIR", type=Path, help="default: /var/lib/zonegw, or `data` beside another configuration"
+        "--data-dir",
+        metavar="DIR",
+        type=Path,
+        help="default: /var/lib/zonegw, or `data` beside a configuration that is not at the default path",
     )
     init.add_argument(
         "--keystone", metavar="URL", type=_url,
@@ -84,8 +103,8 @@ def add(commands: Commands) -> None:
         "--learn-tenants", action="store_true", default=None,
         help="for a small zone: hold only public images and those of the projects that use this zone",
     )  # fmt: skip
-    init.add_argument("--keystone-user", metavar="NAME", default="glance", help="default: glance")
-    init.add_argument("--keystone-project", metavar="NAME", default="service", help="default: service")
+    init.add_argument("--keystone-user", metavar="NAME", default="glance", help="the service user; default: glance")
+    init.add_argument("--keystone-project", metavar="NAME", default="service", help="its project; default: service")
 
 
 def _host(text: str) -> str:

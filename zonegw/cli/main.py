@@ -46,7 +46,7 @@ from zonegw.errors import ConfigError, DiskDamaged
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 STATUS_TIMEOUT_S = 5
 _DAMAGED = (
-    "Check the disk. If this gateway's store is damaged, move it away: the gateway then begins with an empty one, and "
+    "Check the disk. If this gateway's store is corrupt, move it away: the gateway then begins with an empty one, and "
     "the writes that it had not sent to the registry are lost"
 )
 
@@ -77,7 +77,7 @@ _HELP = grouped_help(
 def parser() -> argparse.ArgumentParser:
     """All commands with their options."""
     top = argparse.ArgumentParser(
-        prog="zonegw", description="Serve the OpenStack Images API in one zone, also while the registry is away.",
+        prog="zonegw", description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
         epilog=EXAMPLES, formatter_class=_HELP,
     )  # fmt: skip
     top.add_argument("--version", action="version", version=importlib.metadata.version("raftreg"))
@@ -162,12 +162,12 @@ def _status(arguments: argparse.Namespace) -> int:
             document = json.load(answer)
         table = _status_table(document)
     except (KeyError, TypeError):
-        print(f"zonegw: {endpoint} answers, but not as a gateway", file=sys.stderr)
+        print(f"zonegw: {endpoint} responds, but not as a gateway", file=sys.stderr)
         return EXIT_FAILED
     except (urllib.error.URLError, http.client.HTTPException, ValueError, TimeoutError) as error:
         reason = getattr(error, "reason", error)
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
-        print(f"zonegw: {endpoint} does not answer: {cause}", file=sys.stderr)
+        print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
         return EXIT_FAILED
     if chosen and (document.get("public_images_held") or document.get("public_images_lacking")):
         with suppress(RuntimeError):  # only the operator socket names images

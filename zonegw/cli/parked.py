@@ -19,10 +19,10 @@ from zonegw.records import ParkedRow
 
 _RETRY = (
     "Put a parked write back into the queue, with the later writes that depend on it, in order. They are sent as if "
-    "the client had just asked for them, so their values replace what other clients have set since. They still lose "
-    "against a delete, and against a later deactivation or narrower visibility. With --all, values that other clients "
-    "have set since are kept, and the write is parked again for the reason `conflict`; while newer writes to an image "
-    "are pending, its parked ones stay parked. A create is not repeated if the registry has the image. After a lost "
+    "the client had just asked for them, so their values replace what other clients have set since. They never "
+    "override a delete, a later deactivation or a later restriction of visibility. With --all, values that other "
+    "clients have set since are kept, and the write is parked again for the reason `conflict`. --all also skips "
+    "images that have newer pending writes. A create is not repeated if the registry has the image. After a lost "
     "session, images that the registry lacks get new numbers; `zonegw id status` lists them."
 )
 _DISCARD = (
@@ -33,26 +33,28 @@ _POSITION = "as shown by `zonegw parked list`"
 _EXAMPLES = """\
   zonegw parked list --config zonegw.toml
   zonegw parked show 4711
-  zonegw parked retry --all                 all that was parked when the session was lost
-  zonegw parked retry 4711 --new-uuid       another image has the UUID: this one gets a new one
+  zonegw parked retry --all                 all writes that were parked when the session was lost
+  zonegw parked retry 4711 --new-uuid       if another image has the same UUID
   zonegw parked discard 4711 --yes
 """
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "parked", "writes that the registry refused, kept in a dead-letter queue", _EXAMPLES)
+    verbs = add_noun(
+        commands, "parked", "manage parked writes: the dead-letter queue of writes that the registry refused", _EXAMPLES
+    )
     add_page(add_verb(verbs, "list", "list parked writes, oldest first; works without a running gateway", _list))
     one = add_verb(verbs, "show", "show a parked write and those that depend on it", _show)
     one.add_argument("position", type=int, help=_POSITION)
     retry = add_verb(verbs, "retry", "put a parked write back into the queue", _retry, description=_RETRY)
     which = retry.add_mutually_exclusive_group(required=True)
     which.add_argument("position", type=int, nargs="?", help=_POSITION)
-    which.add_argument("--all", action="store_true", help="all that were parked for --reason")
+    which.add_argument("--all", action="store_true", help="retry all writes that were parked for --reason")
     retry.add_argument("--reason", default="session_lost", metavar="CODE", help="for --all; default: session_lost")
     retry.add_argument("--new-uuid", action="store_true", help="give the image a new UUID")
     discard = add_verb(verbs, "discard", "delete a parked write", _discard, description=_DISCARD)
     discard.add_argument("position", type=int, help=_POSITION)
-    discard.add_argument("--yes", action="store_true", help="also if image data are deleted with it")
+    discard.add_argument("--yes", action="store_true", help="confirm, if image data are deleted with the write")
 
 
 def _list(arguments: argparse.Namespace) -> int:

@@ -8,8 +8,8 @@ from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 _RETRY = (
-    "Process all these records again: after an upgrade, or after their cause was removed. Those that still fail stay. "
-    "A start of the gateway and a resync retry them too."
+    "Process all quarantined records again, after an upgrade or after the cause of their failure was fixed. Records "
+    "that still fail stay in quarantine. The gateway also retries them when it starts or resyncs."
 )
 _EXAMPLES = """\
   zonegw quarantine list --config zonegw.toml
@@ -19,7 +19,7 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "quarantine", "records that the gateway could not process and has set aside", _EXAMPLES)
+    verbs = add_noun(commands, "quarantine", "inspect and retry records that the gateway could not process", _EXAMPLES)
     add_verb(verbs, "list", "list the records and why they failed", _list)
     add_verb(verbs, "retry", "process the records again", _retry, description=_RETRY)
 

@@ -19,7 +19,7 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "queue", "pending writes: acknowledged here, not yet in the registry", _EXAMPLES)
+    verbs = add_noun(commands, "queue", "inspect pending writes: acknowledged here, not yet in the registry", _EXAMPLES)
     add_page(add_verb(verbs, "list", "list pending writes, oldest first", _list))
     add_verb(verbs, "show", "show one pending write", _show).add_argument("position", type=int)
     add_verb(verbs, "stats", "show depth and age of the queue, and the state of the session", _stats)
@@ -71,7 +71,7 @@ def _described(stats: dict[str, Any]) -> dict[str, str]:
     return {
         "pending writes": f"{stats['depth']} of at most {stats['depth_max']}",
         "oldest pending write": "none" if oldest is None else f"{oldest:.1f} s old",
-        "sent, not answered yet": str(stats["sent"]),
+        "sent, no response yet": str(stats["sent"]),
         "parked writes": str(stats["parked"]),
         "kept to be sent again after a restore": str(stats["retained"]),
         "last position": str(stats["highest_position"]),

@@ -19,16 +19,16 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "token", "tokens of the token file", _EXAMPLES)
+    verbs = add_noun(commands, "token", "create, list and revoke static tokens", _EXAMPLES)
     create = add_verb(verbs, "create", "create a token and print it; the file keeps only its digest", _create)
-    create.add_argument("--user", required=True)
+    create.add_argument("--user", required=True, help="the user that the token identifies")
     create.add_argument("--project", required=True, help="project ID; with Keystone, `openstack project show` has it")
     create.add_argument("--role", action="append", dest="roles", help="can be repeated; default: member")
-    create.add_argument("--name", help="what it is for, to tell it from others in `zonegw token list`")
-    create.add_argument("--days", type=_days, help="for how long it is valid; default: until it is revoked")
+    create.add_argument("--name", help="a label that identifies the token in `zonegw token list`")
+    create.add_argument("--days", type=_days, help="days until the token expires; default: valid until it is revoked")
     listing = add_verb(verbs, "list", "show the tokens with their IDs", _list)
     revoke = add_verb(verbs, "revoke", "remove a token; a running gateway refuses it from its next request on", _revoke)
-    revoke.add_argument("id", metavar="ID", help="from `zonegw token list`, or the token itself")
+    revoke.add_argument("id", metavar="ID", help="an ID from `zonegw token list`, or the token itself")
     for verb in (create, listing, revoke):
         verb.add_argument("--file", type=Path, help="token file; default: auth.tokens_file of the configuration")
 

@@ -13,9 +13,9 @@ from zonegw.cli.export import documents, verified
 _DESCRIPTION = """\
 Read the image data of this zone at full speed, and compare them with their sha512.
 
-The gateway must be running. In a group, run it at each gateway. If data are damaged or missing, the exit status is 1,
-and the gateway begins a scrub. That replaces them if another gateway or zone has a good copy, and otherwise
-`raftreg image lost` lists the image. The kept copies of deleted images are not read: `zonegw data scrub` checks them.
+The gateway must be running. In a group, run it at each gateway. If data are corrupt or missing, the exit status is 1,
+and the gateway begins a scrub. The scrub repairs them if another gateway or zone has an intact copy. Otherwise `raftreg
+image lost` lists the image. The retained copies of deleted images are not read: `zonegw data scrub` checks them.
 """
 
 
@@ -38,7 +38,7 @@ def _verify(arguments: argparse.Namespace) -> int:
         with suppress(RuntimeError):  # a group without a leader: the result matters more
             ask(arguments, "POST", "/data/scrub")
     problems = (f"image {copy['image']}: {copy['why']}" for copy in damaged)
-    summary = f"copies intact: {intact}, damaged or missing: {len(damaged)}"
+    summary = f"copies intact: {intact}, corrupt or missing: {len(damaged)}"
     show(arguments, {"intact": intact, "damaged": damaged}, *problems, summary)
     return 1 if damaged else 0
 

@@ -17,7 +17,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Peer {{ $labels.instance }} does not answer."
+          summary: "Peer {{ $labels.instance }} does not respond."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrypeerdown
 
       - alert: RegistryLinkDown
@@ -52,7 +52,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Peer {{ $labels.instance }} has found damaged or different data."
+          summary: "Peer {{ $labels.instance }} has found corrupt data, or data that differ between peers."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrydatadamaged
 
       - alert: RegistryStorageLow
@@ -118,7 +118,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Peer {{ $labels.instance }} lacks archive files, and does not get them."
+          summary: "Peer {{ $labels.instance }} lacks archive files, and is not receiving them."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registryarchivemissing
 
       - alert: RegistryPeerError
@@ -145,7 +145,7 @@ groups:
         for: 30m
         labels: {severity: critical}
         annotations:
-          summary: "There are images whose data no zone has."
+          summary: "Some images have no data in any zone."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imageslost
 
       # A night's backups may take hours over a slow link. Lower it to the loss that you can bear.
@@ -176,7 +176,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Public images have equal names, so clients can't boot them by name."
+          summary: "Several public images have the same name, so clients can't boot them by name."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#baseimagenamesequal
 
   - name: raftreg-servers
@@ -208,7 +208,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A server of zone {{ $labels.zone }} would come back from a backup that is over 36 hours old."
+          summary: "The recovery point of a server in zone {{ $labels.zone }} is over 36 hours old."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#servercopiesold
 
       # For nightly runs, too. A zone that has never reported a run raises no alert.
@@ -252,7 +252,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The catalogue of zone {{ $labels.zone }} lags, although the registry answers."
+          summary: "The catalogue of zone {{ $labels.zone }} lags, although the registry is reachable."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonecataloguestale
 
       - alert: ZoneQueueLong
@@ -261,7 +261,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Zone {{ $labels.zone }} has old or very many writes that the registry lacks."
+          summary: "The write queue of zone {{ $labels.zone }} is nearly full, or has a write that is over an hour old."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonequeuelong
 
       - alert: ZoneImageNumbersLow
@@ -295,7 +295,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "Gateway or witness {{ $labels.instance }} of zone {{ $labels.zone }} does not answer."
+          summary: "Gateway or witness {{ $labels.instance }} of zone {{ $labels.zone }} does not respond."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydown
 
       - alert: GatewayDiskHangs
@@ -311,7 +311,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} has found damaged image data."
+          summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} has found corrupt image data."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imagedatadamaged
 
       - alert: ScrubTooSlow
@@ -397,7 +397,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The gateways of zone {{ $labels.zone }} have no leader and take no writes."
+          summary: "The gateways of zone {{ $labels.zone }} have no leader and accept no writes."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#groupnoleader
 
       - alert: GroupVoterMissing
@@ -426,7 +426,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} ends within 60 days."
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires within 60 days."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#certificateendssoon
 
       # Voters compare their clocks exactly. The comparison with Prometheus includes a scrape, which may take 10 s.

@@ -4,7 +4,7 @@ import { byId, h, onActions, withCode } from "./dom.js";
 import { openDialog } from "./paging.js";
 
 const GUIDE = "/usr/share/doc/raftreg/guide";
-const GONE = "If a server is gone, take it out of the report with `raftreg server forget ID`.";
+const GONE = "If a server no longer exists, remove it from the report with `raftreg server forget ID`.";
 const EXCLUDE = "If a server needs no backup, give it the tag `zonegw-no-backup` in Nova. The next run excludes it.";
 
 // Title, place in the guide, and steps.
@@ -12,26 +12,26 @@ const ADVICE = {
   behind: [
     "A backup waits for its copy",
     "runbooks.md#replicationlags",
-    "This is normal for some minutes after each backup. Until then, the server comes back from its previous copy, " +
+    "This is normal for some minutes after each backup. Until then, a restore uses the server's previous copy, " +
       "if it has one.",
     "If it lasts, `raftreg rule missing NAME` shows the zone that each backup waits for. `zonegw status` in that " +
-      "zone has the last failure.",
-    "The error `kept` there means that a project has reached `kept_max_bytes` in `[deletion]`. Raise that, or make " +
-      "room with `zonegw data deleted list` and `zonegw data deleted purge UUID`.",
+      "zone shows the last failure.",
+    "The error `kept` there means that a project has reached `kept_max_bytes` in `[deletion]`. Raise it, or free " +
+      "space with `zonegw data deleted list` and `zonegw data deleted purge UUID`.",
     GONE,
   ],
   old: [
     "A server's copy is old",
     "runbooks.md#servercopiesold",
-    "`raftreg server list` has the oldest copies first.",
+    "`raftreg server list` shows the oldest copies first.",
     "If such a server is safe, no newer backup was made: check the job that makes its backups.",
-    "If it is behind, the newer backups don't arrive: run `zonegw status` in the zone that is to get them.",
+    "If it is behind, the newer backups don't arrive: run `zonegw status` in the zone that should receive them.",
     GONE,
   ],
   no_rule: [
     "No rule covers a server's newest backup",
     "runbooks.md#serversatrisk",
-    "`raftreg server list --state no_rule` has these servers, and `raftreg rule list` the rules.",
+    "`raftreg server list --state no_rule` lists these servers, and `raftreg rule list` the rules.",
     "See what a rule would cover before you set it: " +
       "`raftreg rule set NAME --property image_type=backup --to ZONE --dry-run`",
     "A backup that an administrator makes belongs to the administrator's project. A rule for projects must name it.",
@@ -41,27 +41,27 @@ const ADVICE = {
     "A server's data are in volumes",
     "runbooks.md#serversatrisk",
     "It boots from a volume, or has volumes attached. No rule protects the volumes: back them up with Cinder.",
-    "`raftreg server list --state volumes` has these servers. If one has a copy, that holds only its root disk.",
+    "`raftreg server list --state volumes` lists these servers. Their copies, if any, hold only the root disk.",
     EXCLUDE,
   ],
   vtpm: [
     "No backup holds a server's vTPM state",
     "runbooks.md#serversatrisk",
-    "`raftreg server list --state vtpm` has these servers.",
+    "`raftreg server list --state vtpm` lists these servers.",
     "After a restore, a disk that is sealed to the TPM stays locked. Keep its recovery key outside the zone.",
   ],
   no_backup: [
     "A server has no backup",
     "runbooks.md#serversatrisk",
-    "`raftreg server list --state no_backup` has these servers, each with the reason.",
-    "If the run has not reached the server yet, wait. Otherwise repair the cause, and repeat the run in its zone.",
+    "`raftreg server list --state no_backup` lists these servers, each with the reason.",
+    "If the run has not reached the server yet, wait. Otherwise fix the cause, and repeat the run in its zone.",
     EXCLUDE,
   ],
   backup_failed: [
     "The last run made no backup of a server",
     "runbooks.md#serversatrisk",
-    "`raftreg server list --state backup_failed` has these servers, each with the reason.",
-    "Repair the cause, and repeat the run in its zone. Until then, a restore uses an older copy, if there is one.",
+    "`raftreg server list --state backup_failed` lists these servers, each with the reason.",
+    "Fix the cause, and repeat the run in its zone. Until then, a restore uses an older copy, if there is one.",
     GONE,
   ],
   stopped: [
@@ -69,7 +69,7 @@ const ADVICE = {
     "runbooks.md#backuprunstopped",
     "Check the timer or CronJob that runs `zonegw server backup` in that zone, and its log.",
     "If the zone is partitioned, its gateway reports the runs once it reaches the registry again.",
-    "If the runs have ended on purpose, say so with `raftreg server forget --zone ZONE --runs`.",
+    "If you stopped the runs on purpose, run `raftreg server forget --zone ZONE --runs`.",
   ],
   owner_unknown: [
     "The owner can't log in where the copy is",
@@ -78,10 +78,10 @@ const ADVICE = {
     "`zonegw status` in that zone names the projects in the error `owners`. Map each, or create it with the same ID.",
   ],
   drill_failed: [
-    "A server did not come back in its last drill",
+    "A server failed its last recovery drill",
     "runbooks.md#serversatrisk",
-    "`raftreg server list --state drill_failed` has these servers, each with the reason.",
-    "Repair the cause, and repeat the server's drill. Only a drill that passes ends this state.",
+    "`raftreg server list --state drill_failed` lists these servers, each with the reason.",
+    "Fix the cause, and repeat the server's drill. Only a drill that passes ends this state.",
   ],
   unreadable: [
     "A zone's copies may be unreadable",
@@ -95,7 +95,7 @@ const ADVICE = {
     "runbooks.md#zoneaway",
     "The registry doesn't know the zone's later backups, nor whether its copies still exist.",
     "Run `zonegw status` in that zone. If its gateway runs, repair the link to the registry.",
-    "If the zone is destroyed, `raftreg server list --zone ZONE` shows from which backup each server comes back. " +
+    "If the zone is lost, `raftreg server list --zone ZONE` shows each server's recovery point. " +
       "Then begin with `raftreg zone retire ZONE --new-home OTHER --dry-run`.",
   ],
   zone_retired: [
@@ -103,22 +103,22 @@ const ADVICE = {
     "runbooks.md#serversatrisk",
     "Restore the server in the other zone, from the backup that `raftreg server show ID` names.",
     "If that is a deleted last copy, first run `zonegw data undelete UUID` in that zone.",
-    "Then take the old server out of the report with `raftreg server forget ID`.",
+    "Then remove the old server from the report with `raftreg server forget ID`.",
   ],
   rule_ended: [
     "A rule copies only from retired zones",
     "server-backups.md#keep-a-copy-in-another-zone",
     "Servers that are restored in another zone are not covered by it. Set it again with that zone in `--from`: " +
-      "`raftreg rule list` shows it as it is.",
+      "`raftreg rule list` shows its current options.",
   ],
   level: [
-    "The registry does not know servers yet",
+    "The registry does not track servers yet",
     "upgrade.md",
     "Upgrade all peers and gateways. `raftreg level show` lists what each supports.",
     "Then run `raftreg level raise`. The registry finds the servers in the backups that it has.",
   ],
   peers: [
-    "A peer of the registry is in trouble",
+    "A registry peer has a problem",
     "runbooks.md#the-registry",
     "`raftreg status` shows each peer with its errors. Start those that are down, and repair the links between them.",
     "Zones keep serving their tenants meanwhile, and queue their writes.",
@@ -127,7 +127,7 @@ const ADVICE = {
     "Zones lack base images",
     "runbooks.md#baseimageslacking",
     "This is normal during a rollout. Until a zone has an image, it can't boot that build during a partition.",
-    "`raftreg image distribution` lists the zones and their reasons. `zonegw status` in a zone has more.",
+    "`raftreg image distribution` lists the zones and their reasons. `zonegw status` in a zone has details.",
   ],
   equal_names: [
     "Base images have equal names",
@@ -136,9 +136,9 @@ const ADVICE = {
     "Rename, hide or delete all but one, and publish each image from one region only.",
   ],
   zone: [
-    "A zone reports trouble",
+    "A zone reports a problem",
     "runbooks.md#zones",
-    "`zonegw status` in that zone has the text of each error, and so has the zone's own console.",
+    "`zonegw status` in that zone shows each error, and so does the zone's own console.",
     "`zonegw parked list` there shows the writes that the registry has refused.",
   ],
 };
@@ -155,7 +155,7 @@ export const adviceButton = (topic) =>
 function advise(topic) {
   const [title, place, ...steps] = ADVICE[topic];
   const list = h("ul", { class: "steps" }, steps.map((step) => h("li", {}, withCode(step))));
-  openDialog(title, [list, h("p", { class: "quiet" }, withCode(`More is in \`${GUIDE}/${place}\`.`))], "Close");
+  openDialog(title, [list, h("p", { class: "quiet" }, withCode(`For details, see \`${GUIDE}/${place}\`.`))], "Close");
 }
 
 for (const id of ["health", "servers"]) onActions(byId(id), { advise });

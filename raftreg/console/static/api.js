@@ -47,7 +47,7 @@ export async function ask(path, { query = [], headers = {}, body } = {}) {
     });
     answer = await response.json();
   } catch {
-    if (!response || response.ok) throw new Failure(`${location.host} does not answer`, 0);
+    if (!response || response.ok) throw new Failure(`${location.host} does not respond`, 0);
   }
   if (response.ok) return answer;
   const message = answer?.error?.message ?? answer?.message ?? `${location.host} answered ${response.status}`;

@@ -8,8 +8,8 @@ const ALL = { "X-Zonegw-Attributes": "all" };
 const STATES = {
   online: ["good"],
   "catching-up": ["warn", "is catching up with the registry"],
-  "no contact": ["warn", `has waited for the registry's answer for more than ${LATE_S} s`],
-  degraded: ["bad", "is cut off from the registry: it queues writes, and its metadata may be old"],
+  "no contact": ["warn", `has waited for the registry's response for more than ${LATE_S} s`],
+  degraded: ["bad", "is partitioned from the registry: it queues writes, and its metadata may be old"],
   retired: ["bad", "is retired: it serves no images"],
 };
 
@@ -53,7 +53,7 @@ function withStatus(board, status) {
     : [{ name: own, badge: "single", tone: "good", facts: diskOf(own), problems: [] }];
   const hasNoLeader = group && !group.leader;
   const problems = [
-    ...(hasNoLeader ? [["bad", "The group has no leader: the zone answers no requests for images"]] : board.problems),
+    ...(hasNoLeader ? [["bad", "The group has no leader: the zone serves no requests for images"]] : board.problems),
     ...cards.flatMap((card) => card.problems),
     ...(parked ? [["warn", `${counted(parked, "parked write")} to retry or discard`]] : []),
     ...(status.ids_low ? [["warn", "Image numbers are running out"]] : []),
@@ -110,7 +110,7 @@ function diskOf(name) {
 function gatewayCard(name, { votes, api, connected, behind, recovering }, group) {
   let [badge, tone, problem] = [votes ? "follower" : "learner", "good", null];
   if (name === group.leader) [badge, tone] = ["leader", "lead"];
-  else if (connected === false) [badge, tone, problem] = ["away", "bad", "is away"];
+  else if (connected === false) [badge, tone, problem] = ["away", "bad", "is unreachable"];
   else if (recovering) [badge, tone, problem] = ["recovering", "warn", "is recovering and has no vote yet"];
   else if (!group.leader || connected === null) [badge, tone] = ["unknown", "idle"];
   const [aside, facts] = api ? [null, diskOf(name)] : ["witness", []];

@@ -62,7 +62,7 @@ function showPulse() {
   const age = Date.now() - (answered ?? opened);
   const isStale = failure !== null || age > STALE_MS;
   if (!isStale && answered === null) return;
-  const why = failure?.message ?? `${location.host} does not answer`;
+  const why = failure?.message ?? `${location.host} does not respond`;
   const shown = answered === null ? "" : ` What you see is from ${moment(answered)}.`;
   document.body.classList.toggle("stale", isStale);
   if (isStale) document.title = "(!) Not live";

@@ -63,7 +63,7 @@ function retry({ op, reason }) {
     style: "primary",
     body: { new_uuid: needsUuid },
     effect: needsUuid
-      ? "Another image has this UUID. This image gets a new one, which its owner must be told."
+      ? "Another image has this UUID. This image gets a new UUID: tell its owner."
       : "It is sent again with the writes that follow it. Its values replace what other clients have set since.",
     done: ({ retried, uuid }) => `Put ${counted(retried, "write")} of image ${uuid} back into the queue.`,
   };
@@ -96,7 +96,7 @@ function confirm(write, { action, label, style, body, effect, done }, refresh) {
       byId("parked-title").focus();
     } catch (failure) {
       const isUnknown = failure.status === 0 || [500, 502, 504].includes(failure.status);
-      outcome = `${failure.message}.${isUnknown ? " It may have happened: look at the list before you repeat it." : ""}`;
+      outcome = `${failure.message}.${isUnknown ? " The outcome is unknown: check the list before you retry." : ""}`;
       render(refusal, outcome);
       button.ariaDisabled = "false";
     }

@@ -34,8 +34,8 @@ export async function overview() {
   const problems = [servers, ...peerCards, ...zoneCards, ...ruleCards, ...baseCards].flatMap((part) => part.problems);
   const first = (tone, text) => problems.unshift([tone, text, "peers"]);
   if (!leader) first("bad", "The registry has no leader: it accepts no writes, and its data may be old");
-  else if (!isCurrent) first("warn", "This page may be old: the peer that answers it lags behind the leader");
-  if (!activity) first("warn", "Servers, zones and changes are unknown: the peer that was asked for them gave none");
+  else if (!isCurrent) first("warn", "This page may be old: the peer that supplies its data lags behind the leader");
+  if (!activity) first("warn", "Servers, zones and changes are unknown: the queried peer did not return them");
   const voters = peers.filter((peer) => peer.kind === "voter");
   const working = voters.filter((peer) => peer.connected ?? peer.status);
   const zones = zoneCards.filter((card) => card.badge !== "retired");
@@ -48,7 +48,7 @@ export async function overview() {
   return {
     title: "Image registry",
     caller: activity ? `epoch ${activity.epoch}` : "",
-    fine: servers.fine ?? "All peers and zones are well",
+    fine: servers.fine ?? "All peers and zones are healthy",
     lateInS: Math.min(...zoneCards.map((card) => card.lateInS ?? Infinity)),
     problems,
     servers: servers.content,
@@ -90,8 +90,8 @@ function peerCard({ name, kind, connected, lag, status, failure }, leader) {
   const role = kind === "voter" ? status?.role : kind;
   let [badge, tone, problem] = [role, role === "leader" ? "lead" : "good", null];
   const isSeen = connected || name === leader;
-  if (failure && isSeen) [badge, tone, problem] = ["no answer", "warn", `works for the other peers, but ${failure}`];
-  else if (failure) [badge, tone, problem] = ["away", "bad", "is away"];
+  if (failure && isSeen) [badge, tone, problem] = ["no answer", "warn", `is connected to other peers, but ${failure}`];
+  else if (failure) [badge, tone, problem] = ["away", "bad", "is unreachable"];
   else if (connected === false) [badge, tone, problem] = ["cut off", "bad", "has no link to the leader"];
   else if (role === "recovering") [tone, problem] = ["warn", "is recovering and has no vote yet"];
   else if (role === "candidate") tone = "warn";
@@ -133,7 +133,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
   }
   card.lateInS = lateInS;
   if (problem) card.problems.push(["bad", `The copies in zone ${zone} don't count: ${problem}`, "unreadable"]);
-  if (silent === null) return { ...card, badge: "unknown", tone: "idle", note: "Only a leader hears from zones." };
+  if (silent === null) return { ...card, badge: "unknown", tone: "idle", note: "Only a leader gets heartbeats." };
   const tone = () => (card.problems.length ? "warn" : "good");
   if (!report) return { ...card, badge: "live", tone: tone(), note: "It has not reported its figures." };
   const warn = (text) => card.problems.push(["warn", `Zone ${zone} ${text}`, "zone"]);

@@ -49,7 +49,9 @@ function doubtOf({ rule: { from_zones: from, to_zones: to }, without_data: empty
   const usesAny = !from || !to || to.some((name) => isRetired(zones, name));
   const used = zones.filter(({ zone, retired }) => !retired && (usesAny || from.includes(zone) || to.includes(zone)));
   const [failing, away] = [used.find((zone) => zone.problem), used.find((zone) => !zone.live)];
-  if (away) return { badge: "zone away", note: `Zone ${away.zone} is away: its images and copies are unknown.` };
+  if (away) {
+    return { badge: "zone away", note: `Zone ${away.zone} is unreachable: its images and copies are unknown.` };
+  }
   if (failing) return { badge: "unreadable", note: `The copies in zone ${failing.zone} may be unreadable.` };
   return empty > 0 ? { badge: "without data" } : null;
 }

@@ -9,7 +9,7 @@ import { count, counted, duration, LAGS_S, moment } from "./format.js";
 const OLD_S = 36 * 3600;
 // The tone of each state, and what the headline says of servers in it.
 const STATES = {
-  zone_away: ["bad", "at risk: a zone is away"],
+  zone_away: ["bad", "at risk: a zone is unreachable"],
   unreadable: ["bad", "at risk: the copy can't be read"],
   drill_failed: ["bad", "at risk: the last drill failed"],
   zone_retired: ["bad", "of a retired zone"],
@@ -39,15 +39,15 @@ export function serversPart(activity, isCurrent) {
   }
   const caveat = isCurrent ? sums.applying && h("p", { class: "badge lead" }, "applying") : notCurrent();
   const tone = ["bad", "warn", "lead"].find((one) => problems.some(([own]) => own === one)) ?? "good";
-  const asOf = isCurrent ? `As of ${moment(time / 1000)}.` : "This is the last that is known.";
+  const asOf = isCurrent ? `As of ${moment(time / 1000)}.` : "This is the last known state.";
   const rest = sums.servers + exempt > worst.length && "The least protected are first. `raftreg server list` has all.";
   const which = exempt ? " to back up" : "";
   const all = sums.servers === 1 ? `The only server${which} is` : `All ${count(sums.servers)} servers${which} are`;
   return {
     problems,
-    fine: sums.servers ? `${all} safe, and all peers and zones are well` : null,
+    fine: sums.servers ? `${all} safe, and all peers and zones are healthy` : null,
     content: [
-      head(`Which come back if their zone burns now, and from when? ${asOf}`, caveat),
+      head(`Which servers are recoverable after a zone loss, and their recovery points. ${asOf}`, caveat),
       h(
         "div",
         { class: !isCurrent && "past" },

@@ -124,7 +124,7 @@ def test_a_backup_restores_with_its_folder_and_says_what_it_lacks_alone(peer, tm
         with pytest.raises(BackupError, match="damaged"):
             backup.verify(alone)
     alone.write_bytes(whole)
-    advice = f"2 archive files are missing, unreadable or damaged in {tmp_path / peer.folder.path.name}"
+    advice = f"2 archive files are missing, unreadable or corrupt in {tmp_path / peer.folder.path.name}"
     for path, lacking, words in ((link, [], "is complete"), (alone, peer.names, advice)):
         assert main(["backup", "verify", str(path), "--json"]) == bool(lacking)
         assert json.loads(capsys.readouterr().out)["archive_not_found"] == lacking

@@ -85,7 +85,8 @@ async def test_exempt_servers_are_counted_separately_and_are_never_at_risk(cloud
         await run(cluster, f"server show {server}")
     await client.report_servers("ams", [finding("new-1")])
     report = (await run(cluster, "zone retire ams --new-home fra --dry-run")).out
-    assert all(text in report for text in ("that can't: 0", "without a usable backup: 1", "won't be restored: 2"))
+    counts = ("but can't be restored: 0", "without a usable backup: 1", "won't be restored: 2")
+    assert all(text in report for text in counts)
     assert ("new-1" in report, "old-1" in report) == (True, False)
 
 

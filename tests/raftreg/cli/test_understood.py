@@ -252,7 +252,7 @@ async def test_a_retired_zone_is_named_as_source_and_refused_as_target(cluster, 
     assert "its images went to zone lon" in (await run(cluster, "rule set r --to fra --dry-run", 1)).err
     listed = (await run(cluster, "rule list")).out
     assert "backups: zone fra is retired, so the rule covers no new backup" in listed
-    assert "zone fra is away" not in listed
+    assert "zone fra has been unreachable" not in listed
 
 
 @pytest.mark.parametrize("command", ["status", "rule list", "rule missing backups"])
@@ -261,8 +261,8 @@ async def test_reports_name_the_zones_that_are_away(cluster, client, command):
     since = (await client.zone("fra"))["since"]
     await beat(client, "ams")
     said = (await run(cluster, command)).out
-    assert "zone fra is away since 2" in said
-    assert "unknown here" in said
+    assert "zone fra has been unreachable since 2" in said
+    assert "doesn't know the later backups" in said
     assert "zone ams" not in said
     document = await documented(cluster, command)
     (document,) = document.values() if command == "status" else [document]

@@ -93,7 +93,7 @@ async def test_an_image_that_the_registry_has_lost_is_served_and_registered_agai
         return "zone ams holds images that the registry has lost (1)" in await retire(zones.cluster, "--dry-run")
 
     await until_registry(is_announced)
-    assert "servers of fra that can come back in another zone: 1" in await retire(zones.cluster, "--force")
+    assert "servers of fra that can be restored in another zone: 1" in await retire(zones.cluster, "--force")
     after = await zones.client.get_image(image["id"])
     differing = {name for name in before if before[name] != after[name]}
     assert differing <= {"home_zone", "locations", "replication", "version", "revision", "attribute_versions"}

@@ -351,8 +351,8 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
     await site.restart("ams")
     for options in (["--dry-run"], []):
         report = " ".join((await retire(site.cluster, "--force", *options)).split())
-        assert "servers of fra that can come back in another zone: 1" in report
-        assert "servers of fra with backups that can't: 1" in report
+        assert "servers of fra that can be restored in another zone: 1" in report
+        assert "servers of fra that have backups but can't be restored: 1" in report
         assert "rule backups ends" in report
     assert f"zonegw data undelete {monday['id']}" in await said("server", "show", "server", status=5)
     await site.client.set_rule("backups", None)

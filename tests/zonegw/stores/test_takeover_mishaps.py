@@ -53,7 +53,7 @@ async def test_a_delete_does_not_fail_a_pass_and_mistakes_change_nothing(server,
             with monkeypatch.context() as patch:
                 patch.setenv("OS_CACERT", str(tmp_path / "mistyped.pem"))
                 assert "mistyped.pem does not exist" in await run(2, "import", *ams)
-            assert "still leads clients to Glance" in await run(1, "finish", *ams)
+            assert "still directs clients to Glance" in await run(1, "finish", *ams)
             finish = ("finish", *ams, "--endpoint", server.url, "--waive", "freeze")
             assert "images: 2 finished" in await run(0, *finish)
             assert "nothing to finish" in await run(0, *finish)

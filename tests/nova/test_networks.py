@@ -5,14 +5,15 @@ import json
 import random
 import subprocess
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_network
 
 import pytest
 
-from chaos.checkout import ROOT
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
+from ops.soak import releases
 from tests.harness.seeds import SEED
 from tests.nova.conftest import MARKS
 from tests.nova.operators import act, delete, edit, settled, watched
@@ -166,7 +167,7 @@ def test_a_server_gets_no_rule_that_its_group_gained_after_its_backup(cloud):
     home.back_up_to(other)
     home.neutron(f"ports/{ports['leaving']['port']}", {"port": {"security_groups": []}}, "PUT")
     home.allow(group, protocol="tcp", port_range_min=22, port_range_max=22)
-    home.back_up_to(other, "staying")
+    home.back_up_to(other, "--min-age 0 staying")
     exposures = {name: row["exposures"] for name, row in other.run(WHOLE, 1).items()}
     assert exposures == {
         "leaving": ["security group 'web' also allows IPv4 tcp 22 from anywhere since its backup"],
@@ -267,17 +268,30 @@ def test_a_kill_at_each_request_leaves_no_duplicate_and_no_stray_port(cloud, tmp
     assert_restored_once(home, other)
 
 
-def test_two_restores_at_once_and_a_repetition_leave_no_duplicate(cloud):
+def test_of_two_restores_at_once_one_waits_and_then_finds_the_servers(cloud):
     home, other = with_a_server_in_a_shared_network(cloud)
-    other.run(f"{RESTORE} --networks-only")
-    command, env = (
-        other.operator.server_command(f"{WHOLE} --project {other.project}"),
-        machine.variables() | other.variables(),
-    )
-    for run in [subprocess.Popen(command, env=env, cwd=ROOT) for _ in range(2)]:
-        run.wait()
-    other.run(WHOLE)
+    with ThreadPoolExecutor() as pool:
+        results = sorted([row["result"] for row in rows.values()] for rows in pool.map(other.run, [WHOLE] * 2))
+    assert results == [["restored"] * 2, ["there already"] * 2]
     assert_restored_once(home, other)
+
+
+def test_a_backup_by_release_0_3_0_is_restored_with_a_note_of_what_it_lacks(cloud, tmp_path):
+    home, other = tenants(cloud)
+    for user in (other, home):
+        network, group = user.network("app", "10.1.0.0/24"), user.group("web", 443)
+    home.build("old", network, security_groups=[{"name": group}])
+    arguments = home.operator.server_command(f"backup --project {home.project}")[3:]
+    command = releases.earlier(tmp_path, "3c86735").command("zonegw", *arguments)
+    subprocess.run(command, env=machine.variables() | home.operator.variables(), check=True)
+    until(
+        "the copy",
+        lambda: any(
+            row["owner"] == home.project and OTHER in row.get("stores", "") for row in other.operator.all_backups()
+        ),
+    )
+    assert "its backup lacks MAC addresses" in other.run(RESTORE)["old"]["notes"][0]
+    assert list(differences(home.records(), other.records())) == ["/old/ports/0/port/mac_address"]
 
 
 def draw_networks(draw, home, other):

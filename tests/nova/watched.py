@@ -33,8 +33,13 @@ def _reach(point):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
+def _is_write(method, url):
+    """Each run has its own tokens and lease, and any kill leaves them behind."""
+    return method != "GET" and "/auth/tokens" not in url and "/restore-leases/" not in url
+
+
 def send(self, request, **options):
-    if _file and request.method != "GET" and "/auth/tokens" not in request.url:
+    if _file and _is_write(request.method, request.url):
         with Path(_file).open("a+") as file:
             file.seek(0)
             _is_known[0] = (line := f"{request.method} {request.url} {request.body}\n") in list(file)
@@ -44,7 +49,7 @@ def send(self, request, **options):
 
 def putrequest(self, method, url, *more, **options):
     _requests[method] += 1
-    self.point = -3 if method == "GET" or "/auth/tokens" in url or _is_known[0] else 3 * next(_writes)
+    self.point = -3 if not _is_write(method, url) or _is_known[0] else 3 * next(_writes)
     _reach(self.point + 1)
     return _request(self, method, url, *more, **options)
 

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 EXIT_SKIPPED = 5
 _DRILLED = 5
+_RESTORE_TIMEOUT_S = 7200
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
@@ -206,9 +207,9 @@ def _policy(arguments: argparse.Namespace) -> Policy | None:
 
 
 def _restore(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.lease import restore_lease
     from zonegw.servers.matching import Map, read_map
-    from zonegw.servers.plan import LEFT_OUT, READY, Plan, Wanted
-    from zonegw.servers.restoring import Builder, Drill, Restore
+    from zonegw.servers.plan import Wanted
 
     if not arguments.drill and (arguments.count or arguments.expect):
         raise ConfigError("--count and --expect are for a drill: add --drill")
@@ -225,6 +226,17 @@ def _restore(arguments: argparse.Namespace) -> int:
         create_networks=arguments.create_networks or arguments.networks_only, floating_ips=arguments.floating_ips,
         accept_exposure=arguments.accept_exposure,
     )  # fmt: skip
+    if arguments.dry_run or arguments.drill:
+        return _plan_and_restore(arguments, cloud, wanted)
+    timeout_s = arguments.timeout or _RESTORE_TIMEOUT_S
+    with restore_lease(cloud, wanted.projects, timeout_s, lambda line: print(printable(line), file=sys.stderr)):
+        return _plan_and_restore(arguments, cloud, wanted)
+
+
+def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted) -> int:
+    from zonegw.servers.plan import LEFT_OUT, READY, Plan
+    from zonegw.servers.restoring import Builder, Drill, Restore
+
     plan = Plan(cloud, wanted)
     remarks = plan.remarks
     if not (arguments.drill or arguments.networks_only or arguments.force) and plan.is_alive(wanted.zone):
@@ -236,7 +248,9 @@ def _restore(arguments: argparse.Namespace) -> int:
             )
         if not arguments.dry_run:
             raise RuntimeError(f"nothing was restored: {remarks[-1]}")
-    builder = Builder(cloud, arguments.timeout or (1800 if arguments.drill else 7200), arguments.availability_zone)
+    builder = Builder(
+        cloud, arguments.timeout or (1800 if arguments.drill else _RESTORE_TIMEOUT_S), arguments.availability_zone
+    )
     work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
     plan, creations = _prepared(arguments, cloud, wanted, plan)
     outcomes = plan.outcomes

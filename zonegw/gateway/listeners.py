@@ -22,6 +22,7 @@ from zonegw.api.findings import FindingsApi
 from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
 from zonegw.api.learning import Waiting
 from zonegw.api.monitoring import Monitoring
+from zonegw.api.restore_leases import RestoreLeases
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.config.images_tls import Renewable
@@ -87,6 +88,7 @@ class Listeners:
             metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
         )  # fmt: skip
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
+        routes += RestoreLeases(self._config.policy, self._config.limits).routes()
         routes += BackupsApi(role.data.backups).routes()
         routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.

@@ -374,6 +374,12 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     drill = {"backup": backup["id"], "failure": None}
     await described_api("POST", path, 403, json=drill)
     await described_api("POST", path, 204, json=drill, user="root")
+    lease = "/zonegw/v1/restore-leases/run"
+    await described_api("PUT", lease, 403, json={"projects": []})
+    await described_api("PUT", lease, 400, json={"projects": "shop"}, user="root")
+    await described_api("PUT", lease, 200, json={"projects": []}, user="root")
+    await described_api("DELETE", lease, 403)
+    await described_api("DELETE", lease, 204, user="root")
     await described_api("GET", "/zonegw/v1/backups", 200, user="root")
     await described_api("GET", "/zonegw/v1/backups?after=x", 400, user="root")
     for result, status in (("failed", 200), ("good", 400)):

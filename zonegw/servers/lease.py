@@ -1,0 +1,72 @@
+"""Makes a restore wait for another one in the same projects.
+
+Nova accepts two servers with the same port or volume, and the delete of the duplicate detaches it from both.
+"""
+
+import os
+import re
+import secrets
+import socket
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from urllib.parse import quote
+
+from zonegw.servers.cloud import GATEWAY, Cloud, Refused
+from zonegw.servers.work import looks
+
+_RENEW_S = 5
+_RUN = re.compile(r"process (?P<pid>\d{1,9}) on (?P<host>.*) \(\w+\)")
+
+
+@contextmanager
+def restore_lease(cloud: Cloud, projects: Sequence[str], timeout_s: int, say: Callable[[str], None]) -> Iterator[None]:
+    """Hold the lease of these projects, or of all if none is given. Raises RuntimeError after `timeout_s`."""
+    run, has_ended = f"process {os.getpid()} on {socket.gethostname()} ({secrets.token_hex(4)})", threading.Event()
+
+    def holder() -> str:
+        """A gateway of release 0.3.0, or one without a quorum, grants no lease. That must not prevent a restore."""
+        try:
+            return str(cloud.ask(GATEWAY, "PUT", _path(run), {"projects": projects})["holder"])
+        except Refused:
+            return run
+
+    def renew() -> None:
+        while not has_ended.wait(_RENEW_S):
+            holder()
+
+    for waited_s in looks(timeout_s):
+        if _was_killed(other := holder()):
+            _release(cloud, other)
+            other = holder()
+        if other == run:
+            break
+        if not waited_s:
+            say(f"waiting for another restore, {other}; restores with different values of --project run at once")
+    else:
+        raise RuntimeError(f"nothing was restored: another restore still runs, {other}: stop it, or wait for its end")
+    threading.Thread(target=renew, daemon=True).start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        _release(cloud, run)
+
+
+def _was_killed(run: str) -> bool:
+    """The lease of a run on another host has to expire."""
+    if os.name == "posix" and (found := _RUN.fullmatch(run)) and found["host"] == socket.gethostname():
+        try:
+            os.kill(int(found["pid"]), 0)
+        except OSError as error:
+            return isinstance(error, ProcessLookupError)
+    return False
+
+
+def _release(cloud: Cloud, run: str) -> None:
+    with suppress(Refused):
+        cloud.ask(GATEWAY, "DELETE", _path(run), repeat=False)
+
+
+def _path(run: str) -> str:
+    return f"zonegw/v1/restore-leases/{quote(run, safe='')}"

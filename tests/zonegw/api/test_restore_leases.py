@@ -7,8 +7,8 @@ LEASES = "/zonegw/v1/restore-leases"
 
 async def test_a_project_has_one_holder_until_the_lease_is_released_or_expires(zone, monkeypatch):
     async def holder(run, *projects):
-        response = await zone.ask("PUT", f"{LEASES}/{run}", json={"projects": projects}, user="root")
-        return (await response.json())["holder"]
+        async with zone.ask("PUT", f"{LEASES}/{run}", json={"projects": projects}, user="root") as response:
+            return (await response.json())["holder"]
 
     assert [await holder("a", "shop"), await holder("b", "lab"), await holder("a", "shop")] == ["a", "b", "a"]
     assert await holder("c", "shop", "free") == "a"

@@ -9,17 +9,18 @@ override PYTHON =
 endif
 GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
-.PHONY: help run cloud test test-all test-versions check sim chaos bench soak backup-load package up down deps lock clean
+.PHONY: help run cloud test test-all test-versions check docs sim chaos bench soak backup-load package up down deps lock clean
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
-	@echo 'make cloud     two zones with Keystone, Nova and qemu: a server is backed up, and outlives its zone (as root, after make deps; two minutes); ARGS=--stay: to try it yourself; ARGS=--help'
+	@echo 'make cloud     two zones with Keystone, Nova and qemu: a server is backed up, and restored after the loss of its zone (as root, after make deps; two minutes); ARGS=--stay: to try it yourself; ARGS=--help'
 	@echo 'make up        start the development cluster (3 registry peers, 2 zones)'
 	@echo 'make down      stop it'
-	@echo 'make test      the quick tests, which need nothing but Python and make (three to five minutes)'
+	@echo 'make test      the quick tests, which need nothing but Python and make (a few minutes)'
 	@echo 'make test-all  the slow tests too, and those of dates again with the clock 400 days ahead; ARGS=--gate: the slow ones of every change; ARGS=--exhaustive: the longest ones'
 	@echo 'make test-versions  a short test with the lowest allowed dependencies, and with the newest Python'
 	@echo 'make check     lint, format, types, import rules, locks, links'
+	@echo 'make docs      build the manual as a site with search and the full reference, in .run/docs/site'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; WORKLOAD=night: hundreds of transfers at once'
 	@echo 'make bench     speed against an earlier release, etcd, Glance and restic (half an hour; QUICK=1: five minutes); ARGS=--help lists the parts'
@@ -47,6 +48,9 @@ test-versions:
 
 check:
 	$(GO) check $(ARGS)
+
+docs:
+	$(GO) docs $(ARGS)
 
 sim:
 	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(if $(GROUPS),--groups) $(ARGS)

@@ -21,10 +21,11 @@ def _prose(page: Path) -> str:
     return re.sub(r"(?ms)^ *```.*?^ *```$", "", page.read_text(encoding="utf-8"))
 
 
-def _anchors(page: Path) -> set[str]:
-    """The anchors of the headings, as GitHub makes them: a repeated one gets a number."""
+def anchors(page: Path) -> set[str]:
+    """The explicit anchors, and those of the headings as GitHub makes them: a repeated one gets a number."""
     headings = re.findall(r"(?m)^#+ (.+)", _prose(page))
     names = [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
+    names += re.findall(r'<a (?:id|name)="(.+?)"', _prose(page))
     return {*names, *(f"{name}-{number}" for name in names for number in range(1, names.count(name)))}
 
 
@@ -33,7 +34,7 @@ def broken_links(page: Path) -> Iterator[str]:
     for link in re.findall(r"\]\((?!\w+:)([^)\s]+)", _prose(page)):
         file, _, anchor = link.partition("#")
         target = page.parent / file if file else page
-        if not target.exists() or (anchor and target.suffix == ".md" and anchor not in _anchors(target)):
+        if not target.exists() or (anchor and target.suffix == ".md" and anchor not in anchors(target)):
             yield link
 
 

@@ -22,8 +22,8 @@ from chaos.cluster import environment
 from ops.dev import setup
 
 # The locks, named after their dependency groups of pyproject.toml, except for the two of `make test-versions`.
-GROUPS = ("build", "dev", "clients", "image-manager", "contract", "openstack", "glance", "ansible", "lowest", "newest")
 MADE_FROM = {"lowest": "versions", "newest": "versions"}
+GROUPS = ("build", "dev", "clients", "image-manager", "contract", "openstack", "glance", "ansible", "docs", *MADE_FROM)
 WITH_RUN_TIME = ("dev", *MADE_FROM)
 OLDEST_PYTHON = "3.11"
 LOCK_TIMEOUT_S = 600

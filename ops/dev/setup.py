@@ -73,6 +73,8 @@ OPENSTACK = Environment(RUN_DIR / "openstack" / "venv", ("build.txt", "openstack
 GLANCE = Environment(RUN_DIR / "glance" / "venv", ("build.txt", "glance.txt"), with_product=False)
 # ansible-core and ansible-lint, for the slow tests of ops/ansible.
 ANSIBLE = Environment(RUN_DIR / "ansible" / "venv", ("build.txt", "ansible.txt"), with_product=False)
+# The generator of the manual's site.
+DOCS = Environment(RUN_DIR / "docs" / "venv", ("build.txt", "docs.txt"), with_product=False)
 
 
 def prepare(*environments: Environment) -> None:

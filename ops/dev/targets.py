@@ -40,6 +40,7 @@ class Target:
 
 
 WITH_CLIENTS = (setup.DEVELOPMENT, setup.CLIENTS)
+OF_SLOW_TESTS = (setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.IMAGE_MANAGER, setup.DOCS)
 
 TARGETS = {
     "run": Target("ops.story.__main__", environments=WITH_CLIENTS),
@@ -47,11 +48,8 @@ TARGETS = {
     "up": Target("ops.dev.cluster", ("up",)),
     "down": Target("ops.dev.cluster", ("down",), many_files=False),
     "test": Target("ops.dev.test", environments=WITH_CLIENTS),
-    "test-all": Target(
-        "ops.dev.test",
-        ("--slow-too",),
-        environments=(*WITH_CLIENTS, setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.IMAGE_MANAGER),
-    ),
+    "test-all": Target("ops.dev.test", ("--slow-too",), environments=(*WITH_CLIENTS, *OF_SLOW_TESTS)),
+    "docs": Target("ops.docs.site", environments=(setup.DEVELOPMENT, setup.DOCS), many_files=False),
     "check": Target("ops.dev.check", many_files=False),
     "sim": Target("chaos.simulation"),
     "chaos": Target("chaos"),

@@ -44,6 +44,7 @@ PROGRAMS = {
     "schemathesis": (),
     "ansible": (),
     "image-manager": (),
+    "docs": (),
 }
 # Files whose folders have programs that are started by their paths.
 FILES = {
@@ -52,6 +53,7 @@ FILES = {
     "schemathesis": setup.CONTRACT.stamp,
     "ansible": setup.ANSIBLE.stamp,
     "image-manager": setup.IMAGE_MANAGER.stamp,
+    "docs": setup.DOCS.stamp,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
 }
 # A link of such a name to an empty file hides the library from a child.

@@ -14,6 +14,7 @@ from ops.package import deb
     ("page", "text", "wrong"),
     [
         ("a.md", "# `[a.b]`\n# X\n# X\n[1](#ab) [2](#x-1) [3](../CHANGELOG.md#010)", None),
+        ("a.md", '<a id="former"></a>\n[1](#former)', None),
         ("a.md", "[other host](https://docs.example/none.md)", None),
         ("a.md", "[two\nlines](none.md)", "none.md"),
         ("a.md", "![picture](none.png)", "none.png"),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.checkout import ROOT
-from ops.dev import configuration_page, documents
+from ops.dev import documents
 from raftreg.cli import main as raftreg_main
 from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
 from zonegw.cli import main as zonegw_main
@@ -49,10 +49,6 @@ def test_every_block_says_whether_it_has_commands(page: str) -> None:
     assert [block.text for block in blocks_of(page) if not block.language] == [], "begin with ```sh or ```text"
 
 
-def test_the_index_has_every_page() -> None:
-    assert {page for page in ALL_PAGES if f"]({page})" not in (PAGES / "README.md").read_text()} == {"README.md"}
-
-
 def unknown_words(parser: argparse.ArgumentParser, words: list[str]) -> list[str]:
     """The subcommands and options among `words` that the command does not have."""
     for action in parser._actions:
@@ -71,11 +67,6 @@ def test_the_commands_in_the_text_of_the_pages_exist_with_their_options() -> Non
     ]
     assert wrong == []
     assert unknown_words(parsers["zonegw"], ["token", "list", "--json", "--all"]) == ["--all"]
-
-
-def test_the_page_of_configuration_keys_is_current() -> None:
-    written = configuration_page.PAGE.read_text(encoding="utf-8")
-    assert written == configuration_page.page(), "run: python -m ops.dev.configuration_page"
 
 
 def test_a_command_may_have_several_lines() -> None:

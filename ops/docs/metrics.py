@@ -1,0 +1,72 @@
+"""The reference of the metrics. The programs' own collectors run on blank values, so no server is needed."""
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any, Self
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.metrics_core import Metric
+
+from ops.docs.markup import codes, prose, table
+from raftreg import aliases as peer_aliases
+from raftreg import main
+from raftreg.api import app
+from raftreg.api import metrics as peer
+from raftreg.credentials.metrics import CertificateMetrics
+from raftreg.listeners.metrics import ConnectionMetrics
+from zonegw import aliases as gateway_aliases
+from zonegw.blobs.remote.traffic import Traffic
+from zonegw.fair_queue import waiting_metrics
+from zonegw.metrics import GatewayMetrics
+
+
+class _Blank(int):
+    """Zero, and an empty collection. Every attribute, key and call returns it again."""
+
+    def __call__(self, *_arguments: object, **_options: object) -> Self:
+        return self
+
+    __getattr__ = __getitem__ = __call__
+
+    def get(self, *_key: object) -> None:
+        """As a database, it has no rows."""
+
+    def __contains__(self, _key: object) -> bool:
+        return True
+
+    def __iter__(self) -> Iterator[Self]:
+        return iter(())
+
+    def __len__(self) -> int:
+        return 0
+
+
+_BLANK: Any = _Blank()
+
+
+def page() -> Iterator[str]:
+    yield "## Registry metrics"
+    readers = [function for name, function in vars(peer).items() if name.startswith("of_")]
+    read = [reader(*[_BLANK] * reader.__code__.co_argcount) for reader in (*readers, main._metrics_of, app._metrics_of)]
+    yield _table("raftreg", peer.PeerMetrics().registry, *read)
+    yield "## Gateway metrics"
+    gateway = GatewayMetrics()
+    gateway.render(_BLANK)
+    yield _table("zonegw", gateway.registry, waiting_metrics(), Traffic().metrics())
+    yield "## Deprecated names"
+    former = (*peer_aliases.METRICS, *gateway_aliases.METRICS)
+    yield table(("gauge", "use instead"), ((f"`{name}`", f"`{name}_total`") for name in former))
+
+
+def _table(program: str, registry: CollectorRegistry, *others: Iterator[Metric]) -> str:
+    registry.register(ConnectionMetrics(program, _BLANK))
+    registry.register(CertificateMetrics(program, None))
+    rows = []
+    for metric in chain(registry.collect(), *others):
+        name = metric.name + {"counter": "_total", "info": "_info"}.get(metric.type, "")
+        # The library has no public way to the labels of a metric without series.
+        declared = getattr(registry._names_to_collectors.get(name, metric), "_labelnames", ())
+        labels = codes(metric.samples[0].labels if metric.type == "info" else declared)
+        if name.startswith(program):
+            rows.append((f"`{name}`", metric.type + (labels and f" by {labels}"), prose(metric.documentation)))
+    return table(("metric", "type and labels", "meaning"), dict.fromkeys(rows))

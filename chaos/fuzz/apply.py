@@ -144,11 +144,18 @@ class Fuzzer:
 
     def properties(self) -> Document:
         if self.maybe(0.3):
-            return {
-                "image_type": self.random.choice(("backup", "snapshot")),
-                "instance_uuid": self.random.choice(SERVERS),
-            }
+            return self.backup() | {"image_type": self.random.choice(("backup", "snapshot"))}
         return {f"p{n}": "x" * self.some(1, 500) for n in range(self.some(0, 1, 3, 128))}
+
+    def backup(self) -> Document:
+        server = self.random.choice(SERVERS)
+        disk = {
+            "server_described": f"{server} 9999-01-01T00:00:00Z", "server_disk_id": "volume",
+            "server_point": f"{server} {self.random.choice((1970, 2001, 2001, 9999))}-01-01T00:00:00Z",
+            "server_disk": self.random.choice(("1/1", "1/2", "1/2", "2/2", "2/2", "3/2")),
+            "server_shares": self.random.choice((*SERVERS, "x " * 20)),
+        }  # fmt: skip
+        return {"image_type": "backup", "instance_uuid": server} | (disk if self.maybe(0.6) else {})
 
     def members(self) -> Document:
         count = self.some(0, 1, 2, 128)
@@ -357,7 +364,7 @@ class Fuzzer:
     def offer_copy(self) -> Document:
         zone, alias = self.random.choice(ZONES), f"i{self.random.randrange(1, self.next_uuid + 3)}"
         image = {"uuid": uuid_of(alias), "created_at": 1, "updated_at": 1, "status": "active", "size": self.size()}
-        image["properties"] = {"image_type": "backup", "instance_uuid": self.random.choice(SERVERS)}
+        image["properties"] = self.backup()
         image["locations"] = [{"zone": zone, "store": "s", "key": alias + zone, "size": image["size"]}]
         home, number = self.random.choice(ZONES), self.random.choice(self.numbers)
         more = {"replica": {"origin": home, "keep_s": 9}, "deleted": self.maybe(0.5)} if self.maybe(0.8) else {}

@@ -58,8 +58,8 @@ _EXAMPLES = """\
 """
 _LIST = """\
 List the servers that have backups, or that `zonegw server backup` has reported. A server is safe if a rule covers its
-newest backup, and another zone can read that. It is not safe if its last backup or drill has failed, or if no backup
-holds its volumes or its vTPM. Its age is that of the newest backup which another zone can read.
+newest backup, and another zone can read all its disks. It is not safe if its last backup or drill has failed, or if no
+backup holds one of its volumes or its vTPM. Its age is that of the newest backup which another zone can read.
 
 Deleted and excluded servers are exempt: they are counted separately, and are never at risk.
 
@@ -295,6 +295,8 @@ def _show(arguments: argparse.Namespace) -> int:
                 ", but a restore leaves it out" if one["state"] == "deleted" else ", but not now"
             )
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])
+        if (quiesced := one.get("quiesced")) is not None:
+            fields["quiesced"] = "yes" if quiesced else "no: the disks are as after a power failure"
         fields["last scrub"] = None if copy is None else _scrubbed(one) or "unknown below feature level 6"
         fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
         rows = [
@@ -304,13 +306,16 @@ def _show(arguments: argparse.Namespace) -> int:
             }
             for backup in one["backups"]
         ]  # fmt: skip
+        columns = ("uuid", "name", *["disk"] * any(row.get("disk", "1/1") != "1/1" for row in rows), "made", "is_in")
         parts += (
             fields_table(fields),
-            rows_table(("uuid", "name", "made", "is_in"), rows) if rows else None,
+            rows_table(columns, rows) if rows else None,
             *map(printable, one["notes"]),
         )
         if copy is not None and copy["deleted"]:
-            parts.append(f"`zonegw data undelete {copy['uuid']}` in {copy['zones'][0]} makes it an image again.")
+            deleted = {backup["uuid"] for backup in one["backups"] if backup["deleted"]}
+            for uuid in (uuid for uuid in one.get("disks", [copy["uuid"]]) if uuid in deleted):
+                parts.append(f"`zonegw data undelete {uuid}` in {copy['zones'][0]} makes it an image again.")
     print_result(arguments, {"servers": servers}, *parts)
     return DONE if all(one["state"] in ("safe", *EXEMPT) for one in servers) else AT_RISK
 

@@ -83,6 +83,17 @@ def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str
     return fields
 
 
+def are_siblings(position: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Whether two values of `backup_of`, or claimed positions, are different disks of one recovery point."""
+    return "point" in position and position["point"] == other.get("point") and position.get("disk") != other.get("disk")
+
+
+def disk_of(image: Image) -> tuple[int, int]:
+    """Return which disk the backup is, from 1 on, and how many its recovery point has."""
+    disk, _, count = image.get("backup_of", {}).get("disk", "1/1").partition("/")
+    return int(disk), int(count)
+
+
 def is_of_volumes(image: Image) -> bool:
     """Whether the image only refers to snapshots in Cinder."""
     return not image["size"] and "block_device_mapping" in image["properties"]
@@ -174,10 +185,14 @@ class Backup(msgspec.Struct, kw_only=True):
         return self.created_us / 1e6
 
     @property
-    def taken_s(self) -> float:
+    def taken_us(self) -> int:
         """When the disk had these data. A volume may be uploaded hours after its snapshot."""
         snapshot_s = server_description.time_in(f"{self.server} {self.point}", self.server)
-        return min(self.created_s, snapshot_s or self.created_s)
+        return min(self.created_us, int(snapshot_s) * 1_000_000) if snapshot_s else self.created_us
+
+    @property
+    def taken_s(self) -> float:
+        return self.taken_us / 1e6
 
     @property
     def is_trusted(self) -> bool:
@@ -186,6 +201,7 @@ class Backup(msgspec.Struct, kw_only=True):
 
 
 B = TypeVar("B", bound=Backup)
+Stored = TypeVar("Stored", bound=Image)
 
 
 def backup_in(image: Image) -> Backup:
@@ -265,6 +281,13 @@ def recovery_points(backups: Iterable[B]) -> Iterator[RecoveryPoint[B]]:
             groups.remove(group)
             yield RecoveryPoint(group)
     yield from (RecoveryPoint(group) for groups in begun.values() for group in groups)
+
+
+def complete_points(images: Iterable[Stored]) -> list[list[Stored]]:
+    """Return the recovery points that have all their disks among these backups, which come with the newest first."""
+    by_id = {image["uuid"]: image for image in images}
+    points = recovery_points(map(backup_in, by_id.values()))
+    return [[by_id[backup.id] for backup in point.backups] for point in points if point.flaw != "incomplete"]
 
 
 def choose(backups: Iterable[B], can_read: Callable[[str], bool]) -> RecoveryPoint[B] | None:

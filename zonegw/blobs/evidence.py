@@ -108,7 +108,7 @@ class Inquiry:
         """The standing of a rule's copy of a deleted backup, and the image with what was found of its data."""
         standing: Standing = answer["standing"]
         image = image | {"number": answer["number"] or image["number"]}
-        if standing == "superseded" and not await self._has_any(answer["successors"]):
+        if standing == "superseded" and not await self._has_a_point(answer["successors"]):
             return "successor_missing", image
         is_recorded = all(at["key"] in answer["keys"] for at in image["locations"])
         is_needed = standing in ("unknown", "live", "last") or replicas.keep_s(image, self._own.zone)
@@ -120,6 +120,12 @@ class Inquiry:
                 image["number"] = answer["number"] or image["number"]
                 standing = "last" if answer["standing"] == "last" else standing
         return standing, image
+
+    async def _has_a_point(self, points: list[list[list[Location]]]) -> bool:
+        for disks in points:
+            if all([await self._has_any(locations) for locations in disks]):
+                return True
+        return False
 
     async def _has_any(self, locations: Iterable[Location]) -> bool:
         for at in locations:

@@ -1,4 +1,4 @@
-"""Last copies: deleted backups that stay in the trash until a newer backup of their server has arrived in this zone.
+"""Last copies: deleted backups that stay in the trash until this zone has a newer, complete recovery point.
 
 Only the registry knows all backups of a server. So the delay of a rule's copy of a backup begins when the registry has
 said why it is not the last one. Both record the copies in the trash, so each can give them back to the other.
@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftreg.service import recovery_points
 from zonegw.blobs.deletions import Deletions, each_row
@@ -31,12 +31,20 @@ _ASKING_SHARE, _PAUSE_MIN_S = 0.05, 0.1
 _RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
 
 
+class LastCopy(NamedTuple):
+    disk: int
+    size: int
+
+
+_BySeries = dict[tuple[str | None, str | None], list[LastCopy]]
+
+
 class Registry(DeletionsRegistry, Protocol):
     def kept_copies(self) -> AsyncIterator[list[Image]]: ...
 
 
 class LastCopies:
-    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by their series.
+    """Two background tasks, `run` and `watch_homes`. `copies` has the last copies by their series.
     `unregistered` counts those that the registry has lost, by their home zone."""
 
     def __init__(
@@ -45,7 +53,7 @@ class LastCopies:
     ) -> None:  # fmt: skip
         self._db, self._store, self._limits, self._zone = db, db.store, db.config.limits, db.config.zone
         self._trash, self._deletions, self._registry, self._reaches = kept, deletions, registry, reaches
-        self.sizes: dict[tuple[str | None, str | None], int] = {}
+        self.copies: _BySeries = {}
         self.unregistered: Counter[str | None] = Counter()
         self._homes: set[str] | None = None
         self._wake = asyncio.Event()
@@ -67,7 +75,7 @@ class LastCopies:
 
     def backup_changed(self, txn: Txn, image: Image) -> None:
         """An image was changed or deleted, which may end the time of a last copy."""
-        if recovery_points.series(image) in self.sizes:
+        if recovery_points.series(image) in self.copies:
             txn.after_commit(self._wake.set)
 
     def resynced(self) -> None:
@@ -95,24 +103,23 @@ class LastCopies:
                     await self._wake.wait()
 
     async def _ask_all(self) -> None:
-        after, sizes, homes, unregistered = "", {}, set(), Counter[str | None]()
+        after, copies, homes, unregistered = "", _BySeries(), set(), Counter[str | None]()
         while rows := list(
             islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
         ):
             after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
-            self.sizes |= {
-                recovery_points.series(image): image["size"] or 0 for image in images
-            }  # for `backup_changed`
+            for image in images:  # for `backup_changed`
+                self.copies.setdefault(recovery_points.series(image), [_described(image)])
             if self._registry.up:
                 await self._review([key_of(image["uuid"]) for image in images])
             for image in images:
                 if (row := self._trash.get(self._store.read(), image["uuid"])) and trash.is_last(row):
-                    sizes[recovery_points.series(image)] = image["size"] or 0
+                    copies.setdefault(recovery_points.series(image), []).append(_described(image))
                     homes.add(recovery_points.origin(image) or self._zone)
                     if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
                         unregistered[replicas.creator(image)] += 1
             await self._store.pause()
-        self.sizes, self._homes, self.unregistered = sizes, homes - {self._zone}, unregistered
+        self.copies, self._homes, self.unregistered = copies, homes - {self._zone}, unregistered
 
     async def _review(self, keys: list[bytes]) -> None:
         async def review(some: list[bytes]) -> None:
@@ -176,6 +183,10 @@ class LastCopies:
                     owners.claim(txn, uuid, at)
             self._deletions.image_deleted(txn, image)
             logger.info("the kept copy of the deleted image %s is known again", uuid)
+
+
+def _described(image: Image) -> LastCopy:
+    return LastCopy(recovery_points.disk_of(image)[0], image["size"] or 0)
 
 
 def _is_purged(txn: Txn, at: Location) -> bool:

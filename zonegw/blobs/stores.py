@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
+from raftreg.service import server_disks
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.known import Candidates, Known, Relatives, known_from
@@ -187,7 +188,7 @@ class OwnStores:
         async def admit(uuid: str, key: str) -> bool:
             return may_build_on(rows(), self.zone, name, image["owner"], uuid, key)
 
-        relatives = Relatives(self.relatives(name, image["owner"], image["properties"].get("instance_uuid")), admit)
+        relatives = Relatives(self.relatives(name, image["owner"], server_disks.lineage(image["properties"])), admit)
         async with known_from(self.pack_stores[name], self.scratch, parents, relatives) as known:
             yield known
 

@@ -82,7 +82,7 @@ class Doubts:
             return None
         problem = next((f"data store {name} can't be read; `zonegw status` says why" for name in stores), None)
         if len(kept) > KEPT_MAX:
-            problem = problem or f"the last copies of more than {KEPT_MAX} servers can't be read"
+            problem = problem or f"more than {KEPT_MAX} last copies can't be read"
         if len(owners) > OWNERS_MAX:
             problem = problem or f"more than {OWNERS_MAX} projects can't log in; `zonegw status` says why"
         verified = self._verified.of_zone() if self._link.level >= scrub_report.LEVEL else {}

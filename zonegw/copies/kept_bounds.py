@@ -4,6 +4,7 @@ Nothing may shorten their delay, so nothing is evicted: a project at its bound g
 """
 
 import time
+from collections import Counter
 
 from raftreg.service import recovery_points
 from zonegw.blobs.ledger.trash import Kept, kept_by
@@ -24,6 +25,8 @@ _TIMES_THE_ROOM = 4
 # How long quotas are remembered, and projects that were refused. The replicator tries again within a minute.
 _QUOTAS_S, _REFUSED_S = 60, 150
 _NAMED_MAX = 5
+# Last copies of one disk. Those of incomplete recovery points add up, so more are no longer exempt from the bound.
+_EXEMPT_MAX = 3
 
 
 class KeptBounds:
@@ -59,7 +62,9 @@ class KeptBounds:
     async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
         size, taken = image["size"] or 0, kept.stored_bytes
         # Or last copies would keep their own successors out.
-        if size <= 2 * self._blobs.last_copies.sizes.get(recovery_points.series(image), -1):
+        last = self._blobs.last_copies.copies.get(recovery_points.series(image), [])
+        are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
+        if are_few and size <= 2 * max(copy.size for copy in last):
             taken -= kept.last_bytes
         what, into = f"{taken / 2**20:,.0f} MiB are kept", self._blobs.own_stores.chosen(store)
         coming = min(size, taken)  # a deduplicating store may need far less than the size

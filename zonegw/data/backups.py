@@ -49,6 +49,13 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
     }  # fmt: skip
 
 
+def _as_claimed(image: Image) -> Image:
+    """For a backup that the registry has yet to accept. One of several disks must not pass for the whole server."""
+    project, server = recovery_points.series(image)
+    position = recovery_points.claimed_position(image["properties"], image["created_at"])
+    return image | {"backup_of": image.get("backup_of") or {"server": server, "project": project, **position}}
+
+
 class Backups:
     """Use cases for administrators. `reaches(zone)` says whether a gateway of that zone answers now."""
 
@@ -81,6 +88,8 @@ class Backups:
             image = trashed["image"] | {"locations": trashed["locations"]}
         if not (is_made_in(image, zone) and self._images.lists(who, image)):
             return None
+        if trashed is None and not (self._images.catalogue.registered(read, uuid) or {"size": None})["size"]:
+            image = _as_claimed(image)
         intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
         intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
         outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]

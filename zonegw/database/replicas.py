@@ -68,7 +68,7 @@ def owed(image: Image | None, zone: str) -> bytes | None:
     if not sources or zone in sources:
         return None
     uuid = bytes.fromhex(image["uuid"].replace("-", ""))
-    related = image["owner"], image["properties"].get("instance_uuid")  # as deduplication finds an image's parent
+    related = image["owner"], image["properties"].get("instance_uuid")  # so parents come first, and nights stay whole
     return BACKLOG + _hashed(sources) + _hashed(related) + u64(image["created_at"]) + uuid
 
 

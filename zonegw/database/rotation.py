@@ -28,10 +28,13 @@ def _own_key(image: Image) -> bytes:
     return b"newest-of." + UUID(image["uuid"]).bytes
 
 
-def _order(image: Image) -> int:
+def _position(image: Image) -> dict[str, str]:
     """As the registry will accept it: the image may be pending, or have no data yet."""
-    claim = recovery_points.claimed_position(image["properties"], image["created_at"])
-    return int(claim.get("order", image["created_at"]))
+    return recovery_points.claimed_position(image["properties"], image["created_at"])
+
+
+def _order(image: Image) -> int:
+    return int(_position(image).get("order", image["created_at"]))
 
 
 def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
@@ -57,7 +60,7 @@ def created(txn: Txn, image: Image) -> None:
 
 
 def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
-    """Note that the image is deleted; returns whether its server has a newer backup."""
+    """Note that the image is deleted; returns whether its server has a newer recovery point."""
     if (key := txn.get("meta", _own_key(image))) is not None:
         txn.delete("meta", _own_key(image))
     elif recovery_points.names_server(image):
@@ -65,6 +68,6 @@ def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
     if key is None or (newest := txn.row("meta", key)) is None:
         return False
     if newest != image["uuid"] and (other := catalogue.get(txn, newest)) is not None:
-        return _order(other) >= _order(image)
+        return _order(other) >= _order(image) and not recovery_points.are_siblings(_position(image), _position(other))
     txn.delete("meta", key)
     return False

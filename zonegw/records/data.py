@@ -99,7 +99,7 @@ class CopyStanding(TypedDict):
     standing: Standing
     number: int | None
     keys: list[str]
-    successors: list[Location]
+    successors: list[list[list[Location]]]
     epoch: NotRequired[int]
 
 

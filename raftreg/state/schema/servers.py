@@ -47,6 +47,7 @@ class ServerBackup(TypedDict):
     created_at: int
     zones: list[str]
     deleted: bool
+    disk: NotRequired[str]
 
 
 class ServerDrill(TypedDict):
@@ -72,6 +73,7 @@ class ServerReport(TypedDict):
 
     `restorable`: a zone with that copy is reachable and lets the project in, and a restore doesn't leave it out.
     `drill` is the last one. `scrubs` has the stores that hold the copy; it is None below feature level 6.
+    `disks` are the UUIDs of all images of the recovery point. `quiesced` is None if its backup doesn't say.
     """
 
     server: str
@@ -87,6 +89,8 @@ class ServerReport(TypedDict):
     notes: list[str]
     drill: ServerDrill | None
     scrubs: list[StoreScrub] | None
+    disks: NotRequired[list[str]]
+    quiesced: NotRequired[bool | None]
     backups: NotRequired[list[ServerBackup]]
 
 
@@ -137,9 +141,9 @@ class CopyRef(TypedDict):
 
 class CopyStanding(TypedDict):
     """`keys` are those of the zone's data that the live image or the retained copy has. `successors` are the zone's
-    copies that supersede it, as far as the registry knows."""
+    recovery points that supersede it, as far as the registry knows, each with the locations of each disk."""
 
     standing: Standing
     number: int | None
     keys: list[str]
-    successors: list[Location]
+    successors: list[list[list[Location]]]

@@ -13,6 +13,8 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |
 | `u`, key | the order of its newest backup, if that was deleted without giving up the server |
+| `e`, key | the order of the last recovery point with several disks whose delete began on purpose |
+| `x`, key, key | nothing: the first server's shared volumes are in the second's backups; `y` is the reverse |
 | `k`, zone, 0, number | a kept copy (`kept`) |
 | `d`, zone | what the zone doubts of its copies |
 | `v`, zone | when its scrub has last verified each data store |

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from raftreg.service import recovery_points, server_description
+from raftreg.service import recovery_points, server_description, server_disks
 from raftreg.service.recovery_points import ORDER, SERVER_CHARS_MAX, Server
 from raftreg.service.server_description import DELETED
 from raftreg.state.context import Context
@@ -63,7 +63,9 @@ def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> Backup
     )
     if "imported" in image:
         return accepted
-    if uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
+    is_temporary = server_disks.TEMPORARY.items() <= image["properties"].items()
+    is_stray_volume = "point" not in accepted and server_disks.size_in(image["properties"]) is not None
+    if is_temporary or is_stray_volume or uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
         return {"server": "", "project": None}
     # Nova creates such a backup as shared. A member of the owner's project could share another one during its upload.
     is_own = actor.get("project") == image["owner"] and "visibility" not in image["attribute_versions"]

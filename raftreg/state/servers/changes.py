@@ -1,12 +1,13 @@
-"""Servers in apply: their rows follow their backups, and a last copy stays until a newer backup has arrived."""
+"""Servers in apply: their rows follow their backups, and a last copy stays until a newer recovery point is there."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from itertools import islice, takewhile
 
 from raftreg.service import recovery_points
-from raftreg.service.recovery_points import holders, order, server_of, zone_of
+from raftreg.service.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.state import places, queries, replication
 from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
@@ -28,14 +29,18 @@ from raftreg.state.schema import (
     SetPlaces,
     ZoneFinding,
 )
-from raftreg.state.servers import kept, rows, standing, uploads, verdicts
+from raftreg.state.servers import kept, rows, shares, standing, uploads, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
-from raftreg.state.servers.verdicts import Group, keepers
+from raftreg.state.servers.verdicts import Group, are_siblings, keepers
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.zones import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256
+# Of a server in one zone. The zone retains further ones without a record.
+_LAST_MAX = 256
+# If more servers depend on one, they are judged again in steps.
+_DEPENDENTS_MAX = 16
 _STEP_SERVERS, _STEP_BYTES_MAX = 256, 512 * 1024
 _RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to be removed
 
@@ -63,12 +68,12 @@ def _drop(row: Row, image: Image) -> bool:
 
 def _add(view: View, row: Row, image: Image) -> None:
     is_copied = any(zone != zone_of(image) for zone in holders(image))
-    row.backups.insert(len(_newer(view, row, image)), -image["number"] if is_copied else image["number"])
+    row.backups.insert(len(_newer(row.images(view), image)), -image["number"] if is_copied else image["number"])
     del row.backups[_BACKUPS_MAX:]
 
 
-def _newer(view: View, row: Row, image: Image, most: int = _BACKUPS_MAX) -> list[Image]:
-    return list(takewhile(lambda one: order(one) > order(image), islice(row.images(view), most)))
+def _newer(backups: Iterable[Image], image: Image) -> list[Image]:
+    return list(takewhile(lambda one: order(one) > order(image), backups))
 
 
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
@@ -87,9 +92,9 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     _drop(row, image)
     if ctx.head.level >= recovery_points.LEVEL:
         uploads.remember(ctx, row.key, image)
-    newer = _newer(ctx.view, row, image, 1)
+    newer = _newer(islice((other for other in row.images(ctx.view) if not are_siblings(image, other)), 1), image)
     is_rotated = command.get("rotated") or newer
-    is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image)
+    is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image) and not _is_leftover(ctx, row, image)
     if ctx.head.level >= standing.LEVEL and image["size"] and not newer:
         # A restore revives old backups. Their delete doesn't give up a server that has had later ones.
         if order(image)[0] < (ctx.row(rows.UNENDED + row.key) or 0):
@@ -101,16 +106,37 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     if is_on_purpose and not row.backups:
         _release(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
-        remaining = [] if is_rotated else [*islice(row.images(ctx.view, copied=True), rows.SEARCHED_MAX)]
-        spared = {zone_of(image), *(at for at in zones if verdicts.successors(ctx.view, ctx.head.level, remaining, at))}
-        last = row.last_copies(ctx.view)
+        remaining = [] if is_rotated else [*row.recent(ctx.view, copied=True)]
         for zone in zones:
-            if zone not in spared and (zone not in last or order(last[zone]) < order(image)):
-                _release(ctx, row, [zone])
-                kept.put(ctx, zone, copy, is_last=True)
-                row.last[zone] = image["number"]
+            if zone != zone_of(image) and not verdicts.successors(ctx.view, ctx.head.level, row, remaining, zone):
+                _add_last(ctx, row, zone, copy)
     _save(ctx, row)
     return bool(is_rotated)
+
+
+def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
+    """Whether the deleted image is of a recovery point that was never complete, beside an earlier one that matters.
+
+    The first delete of a complete point is noted, since the point is incomplete for the further ones.
+    """
+    if (count := disk_of(image)[1]) == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
+        return False
+    if len(point := verdicts.with_siblings(image, row.recent(ctx.view))) == count:
+        ctx.put(rows.ENDED + row.key, pack(max(map(order, point))[0]))
+        return False
+    has_others = not all(are_siblings(image, other) for other in row.last_copies(ctx.view))
+    return has_others or ctx.get(rows.UNENDED + row.key) is not None
+
+
+def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
+    """From level 6 on, `_save` releases the copies that this one replaces."""
+    if ctx.head.level < recovery_points.LEVEL:
+        if any(order(last) >= order(copy) for last in row.last_in(ctx.view, zone)):
+            return
+        _release(ctx, row, [zone])
+    if len(numbers := row.last.setdefault(zone, [])) < _LAST_MAX:
+        kept.put(ctx, zone, copy, is_last=True)
+        numbers.append(copy["number"])
 
 
 def retained(ctx: Context, zone: str, copy: Image) -> None:
@@ -123,11 +149,10 @@ def retained(ctx: Context, zone: str, copy: Image) -> None:
     if server is not None:
         named["backup_of"] = copy.get("backup_of") or {"server": server[0], "project": server[1]}
     is_last = standing.standing_of(ctx.view, zone, named)["standing"] == "unrecorded"
-    kept.put(ctx, zone, copy, is_last=is_last)
+    kept.put(ctx, zone, copy, is_last=False)
     if server is not None and is_last:
         row = rows.read(ctx.view, rows.key_of(server))
-        _release(ctx, row, [zone])
-        row.last[zone] = number
+        _add_last(ctx, row, zone, copy)
         _save(ctx, row)
     return None
 
@@ -140,21 +165,41 @@ def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
 
 def _release(ctx: Context, row: Row, zones: list[str]) -> None:
     for zone in zones:
-        if zone in row.last:
-            kept.release(ctx, zone, row.last.pop(zone))
+        for number in row.last.pop(zone, ()):
+            kept.release(ctx, zone, number)
 
 
-def _is_over(ctx: Context, row: Row, zone: str, copy: Image) -> bool:
-    """Whether a newer backup has arrived in the zone; or elsewhere, if the rules send none there any more."""
-    newer = _newer(ctx.view, row, copy, rows.SEARCHED_MAX)
-    has_successor = bool(verdicts.successors(ctx.view, ctx.head.level, newer, zone))
-    return is_retired(ctx.view, zone) or has_successor or standing.has_moved(newer, zone)
+def _needed(ctx: Context, row: Row, zone: str) -> list[int]:
+    """Return the zone's last copies that no newer recovery point has replaced: there, or elsewhere if the rules send
+    none there any more."""
+    view = ctx.view
+    if is_retired(view, zone) or not (last := row.last_in(view, zone)):
+        return []
+    newer = _newer(row.recent(view), last[-1])
+    if standing.has_moved(_newer(newer, last[0]), zone):
+        return []
+    points = verdicts.successors(view, ctx.head.level, row, [*newer, *rows.intact(view, zone, last)], zone)
+    return [copy["number"] for copy in last if not points or order(copy) >= min(map(order, points[0]))]
 
 
 def _save(ctx: Context, row: Row) -> None:
+    """Save the server, and judge those again whose shared volumes it holds."""
+    _save_alone(ctx, row)
+    dependents = list(islice(shares.dependents(ctx.view, row.key), _DEPENDENTS_MAX + 1))
+    for key in dependents[:_DEPENDENTS_MAX]:
+        _save_alone(ctx, rows.read(ctx.view, key))
+    if len(dependents) > _DEPENDENTS_MAX:
+        _, (of_project, _) = rows.in_scopes(row.key)
+        ctx.put(WORK + of_project, b"")
+
+
+def _save_alone(ctx: Context, row: Row) -> None:
     """Write the row, or delete it if nothing is left of the server; and its place in indexes and sums."""
-    last = row.last_copies(ctx.view)
-    _release(ctx, row, [zone for zone in row.last if zone not in last or _is_over(ctx, row, zone, last[zone])])
+    needed = {zone: _needed(ctx, row, zone) for zone in row.last}
+    for zone, numbers in row.last.items():
+        for number in sorted({*numbers} - {*needed[zone]}):
+            kept.release(ctx, zone, number)
+    row.last = {zone: numbers for zone, numbers in needed.items() if numbers}
     verdict = verdicts.judge(ctx.view, ctx.head.level, row) if row.is_listed else None
     place = b"" if verdict is None else verdict.place
     if row.place and place != row.place:
@@ -162,8 +207,10 @@ def _save(ctx: Context, row: Row) -> None:
     if verdict is not None and place != row.place:
         row.place = place
         _count(ctx, row, verdict.group)
+    if ctx.head.level >= recovery_points.LEVEL:
+        shares.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
     if verdict is None:
-        for prefix in (ROWS, rows.FINDINGS, rows.MARKS):
+        for prefix in (ROWS, rows.FINDINGS, rows.MARKS, rows.ENDED):
             ctx.delete(prefix + row.key)
     else:
         ctx.put(ROWS + row.key, row.packed())
@@ -363,7 +410,7 @@ def work(ctx: Context) -> None:
         if scope.startswith(_RETIRED):
             ctx.delete(prefix + rest)
         else:
-            _save(ctx, rows.read(ctx.view, rows.key_in(scope, rest)))
+            _save_alone(ctx, rows.read(ctx.view, rows.key_in(scope, rest)))  # its dependents are in the same scope
     if len(keys) > _STEP_SERVERS:
         ctx.put(job, keys[-1])
     else:
@@ -389,15 +436,18 @@ def check_rows(view: View) -> None:
     """Raise AssertionError unless indexes and sums are those of the servers, and these are as their backups say."""
     index: set[bytes] = set()
     sums: Counter[bytes] = Counter()
-    last = set()
+    last, servers = set(), set()
     for key, _ in view.scan(ROWS, prefix_end(ROWS)):
         row = rows.read(view, key.removeprefix(ROWS))
         images = list(row.images(view))
         assert {rows.key_of(server_of(one) or ("", None)) for one in images} <= {row.key}, "foreign backups"
         assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
-        place = verdicts.judge(view, queries.level(view), row).place
-        assert has_work(view) or place == row.place, "a server's state is not that of its backups"
-        last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone, number in row.last.items()}
+        verdict = verdicts.judge(view, queries.level(view), row)
+        assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"
+        if not has_work(view) and queries.level(view) >= recovery_points.LEVEL:
+            assert shares.holders(view, row.key) == {*verdict.shares}, "a server's shared volumes are not indexed"
+        last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]}
+        servers.add(row.key)
         own_index, own_sums = _shares(row)
         index.update(own_index)
         sums.update(own_sums)
@@ -405,3 +455,6 @@ def check_rows(view: View) -> None:
     stored = {key: unpack_row(row)[0] for start in (GROUPS, HOURS) for key, row in view.scan(start, prefix_end(start))}
     assert sums == stored, "the sums of servers are wrong"
     assert last == set(kept.last_keys(view)), "the last copies are not those of the servers"
+    ended = {key.removeprefix(rows.ENDED) for key, _ in view.scan(rows.ENDED, prefix_end(rows.ENDED))}
+    assert ended <= servers, "a removed server has left a row"
+    shares.check_rows(view, servers)

@@ -1,7 +1,7 @@
 """Kept copies: what a zone has of a deleted image because of a rule, until it confirms that the data are gone.
 
 The row has the whole image, so that a zone which has lost its database can undelete it. Its first byte says whether it
-is a *last copy*, the newest of its server in that zone. The delay of a last copy has not begun.
+is a *last copy*, which no newer, complete recovery point has replaced in that zone. Its delay has not begun.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from raftreg.state.tables import View
 
 _is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 _LACKS = {
-    "volumes": "no backup holds its Cinder volumes",
+    "volumes": "no backup holds some of its Cinder volumes: they are encrypted, or the run lacks --volumes",
     "vtpm": "no backup holds its vTPM state, so a disk that is sealed to the TPM would stay locked",
     "ephemeral": "no backup holds its ephemeral disk",
 }
@@ -36,13 +36,15 @@ _RESULTS = {
 
 def reason(view: View, row: Row, verdict: Verdict) -> str:
     """Return why the server is in its state."""
-    (_, project), group, newest, _, finding = verdict
+    (_, project), group, newest, _, finding = verdict[:5]
     there = ", ".join(group.holders)
     if group.state == "deleted" and verdict.deleted_s:
         return f"it was deleted at {moment(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
+    if verdict.awaited:
+        return f"its shared volumes are saved with server {verdict.awaited!r:.80}, which can't restore them in {there}"
     if group.state in ("volumes", "vtpm"):
         if newest and recovery_points.is_of_volumes(newest):
-            return "its data are not in the image, but in Cinder's volumes, which no rule copies"
+            return "its data are not in the image, but in Cinder's volumes: use `zonegw server backup --volumes`"
         return _LACKS[group.state]
     if finding and group.state in ("no_backup", "backup_failed", *EXEMPT):
         return _result(finding)
@@ -56,9 +58,13 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
     if group.state == "no_rule":
         by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
         return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
-    if newest["number"] in row.last.values():
+    if row.is_last(newest):
         return f"its backups are deleted, and their successor is unfinished, or in `zonegw parked list` of {group.zone}"
-    return _why_behind(view, newest)
+    disks, count = [image for image in verdict.latest if not row.is_last(image)], recovery_points.disk_of(newest)[1]
+    if len(disks) < count:
+        return f"its newest backup has only {len(disks)} of {count} disks"
+    worst = min(disks, key=lambda image: (image["status"] == "active", len(holders(image))))
+    return _why_behind(view, worst) + (f" (disk {disks.index(worst) + 1} of {count})" if count > 1 else "")
 
 
 def _result(finding: ZoneFinding) -> str:
@@ -78,11 +84,13 @@ def _why_behind(view: View, newest: Image) -> str:
         return "the data of its newest backup are lost"
     if level(view) >= recovery_points.LEVEL and not backup.is_trusted:
         return f"its backups belong to project {backup.owner}: make a new one, or a restore needs --admin-project"
+    if "replication" not in newest:
+        return "no rule covers its newest backup"
     if awaited := sorted(newest["replication"]["zones"].keys() - backup.copies):
         return f"its newest backup has not arrived in {', '.join(awaited)}"
     if shared := recovery_points.sharing_storage(newest, partial(places.unless_retired, view)):
         return f"the copy of its newest backup in {', '.join(shared)} lies in its own zone's storage"
-    return f"{'a disk of ' if backup.point else ''}its newest backup has not arrived in a further zone"
+    return "its newest backup has not arrived in a further zone"
 
 
 def notes(view: View, verdict: Verdict) -> Iterator[str]:

@@ -11,7 +11,7 @@ from functools import cache, cached_property
 from itertools import chain, islice
 from typing import get_args
 
-from raftreg.service import recovery_points, server_description
+from raftreg.service import recovery_points, server_description, server_disks
 from raftreg.service.recovery_points import holders, order
 from raftreg.state.queries import get_zone, level
 from raftreg.state.replication import PASS
@@ -189,7 +189,7 @@ class Report:
         return [one for one in found if self._selection.project in (None, one["project"])]
 
     def _backups(self, row: Row) -> list[ServerBackup]:
-        images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=order)
+        images = sorted((*row.images(self._view), *row.last_copies(self._view)), key=order)
         return [_backup(row, image) for image in reversed(images)]
 
     def _described(self, row: Row) -> ServerReport:
@@ -200,12 +200,14 @@ class Report:
         if self._level >= recovery_points.LEVEL and verdict.point and all(map(self._trouble, verdict.group.holders)):
             older = verdicts.judge(self._view, self._level, row, lambda zone: not self._trouble(zone))
             verdict = older if older.point else verdict
-        (server, project), group, newest, point, _ = verdict
+        (server, project), group, _, point = verdict[:4]
+        newest = next((image for image in verdict.latest if not row.is_last(image)), verdict.newest)
         return {
             "server": server, "name": self._name(row, verdict), "project": project, "zone": group.zone, "state": state,
             "reason": reason, "newest": _backup(row, newest) if newest and row.backups else None,
-            "copy": {**_backup(row, point[0]), "zones": group.holders} if point else None,
-            "age_s": self._age_s(point[0]["created_at"]) if point else None,
+            "copy": _copy(row, verdict) if point else None,
+            "age_s": self._age_s(verdict.taken_us) if point else None,
+            "disks": [image["uuid"] for image in point], "quiesced": _was_quiesced(point[0]) if point else None,
             "notes": list(reasons.notes(self._view, verdict)),
             "restorable": self._is_restorable(group) and not is_left_out,
             "drill": None if row.drill is None else _drill(row.drill),
@@ -239,8 +241,17 @@ def _no_servers() -> ZoneServers:
 def _backup(row: Row, image: Image) -> ServerBackup:
     return {
         "uuid": image["uuid"], "name": image["name"], "created_at": image["created_at"],
-        "zones": holders(image), "deleted": image["number"] in row.last.values(),
+        "zones": holders(image), "deleted": row.is_last(image), "disk": image.get("backup_of", {}).get("disk", "1/1"),
     }  # fmt: skip
+
+
+def _copy(row: Row, verdict: Verdict) -> ServerBackup:
+    is_deleted = any(map(row.is_last, verdict.point))
+    return {**_backup(row, verdict.point[0]), "zones": verdict.group.holders, "deleted": is_deleted}
+
+
+def _was_quiesced(root: Image) -> bool | None:
+    return server_disks.was_quiesced(root["properties"], root["created_at"] / 1e6)
 
 
 def _drill(drill: rows.Drill) -> ServerDrill:

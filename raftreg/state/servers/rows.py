@@ -7,21 +7,21 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from raftreg.service.recovery_points import Server
+from raftreg.service.recovery_points import Server, order
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import Doubts, Image, ZoneFinding
 from raftreg.state.servers import kept
 from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
-UNENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"f", b"m", b"r"))
+UNENDED, ENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"e", b"f", b"m", b"r"))
 VERIFIED, VERIFIED_LEVEL = SERVERS + b"v", 6
 ALL = b"*"
 """The scope of all servers."""
 ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5
 _PROJECT_BYTES = 6
 SEARCHED_MAX = 16
-"""Backups that are searched for the successor of a copy, or for the newest that is trusted."""
+"""Recovery points that are searched for the successor of a copy, or for the newest that is trusted."""
 NOT_COMPARED = "it has not compared its copies with the restored registry; see `zonegw status` there"
 """Each zone's problem from the beginning of an epoch until it sends its doubts."""
 NO_DOUBTS: Doubts = {"problem": None, "owners": [], "kept": []}
@@ -81,12 +81,12 @@ class Drill(NamedTuple):
 
 @dataclass(slots=True)
 class Row:
-    """`backups` are numbers, the newest first; those with a copy in another zone are negative. `last` has the number of
-    the last copy by zone. `place` is group and time in the indexes; empty for a new server."""
+    """`backups` are numbers, the newest first; those with a copy in another zone are negative. `last` has the numbers
+    of the last copies by zone. `place` is group and time in the indexes; empty for a new server."""
 
     key: bytes
     backups: list[int] = field(default_factory=list)
-    last: dict[str, int] = field(default_factory=dict)
+    last: dict[str, list[int]] = field(default_factory=dict)
     place: bytes = b""
     drill: Drill | None = None
     finding: ZoneFinding | None = None
@@ -99,8 +99,12 @@ class Row:
     def is_listed(self) -> bool:
         return self.has_data or (self.finding is not None and self.finding["result"] not in ("deleted", "unknown"))
 
+    def is_last(self, image: Image) -> bool:
+        return any(image["number"] in numbers for numbers in self.last.values())
+
     def packed(self) -> bytes:
-        return pack((self.backups, self.last, self.place, *(self.drill or ())))
+        last = {zone: numbers if numbers[1:] else numbers[0] for zone, numbers in self.last.items()}  # as at level 5
+        return pack((self.backups, last, self.place, *(self.drill or ())))
 
     def images(self, view: View, *, copied: bool = False) -> Iterator[Image]:
         """Yield the backups, the newest first."""
@@ -110,13 +114,34 @@ class Row:
                 assert image is not None, f"backup {abs(number)} of a server is missing"
                 yield image
 
-    def last_copies(self, view: View) -> dict[str, Image]:
-        return {zone: image for zone, number in self.last.items() if (image := kept.last_copy(view, zone, number))}
+    def recent(self, view: View, *, copied: bool = False) -> Iterator[Image]:
+        """Yield the backups of the newest SEARCHED_MAX recovery points."""
+        points = set()
+        for image in self.images(view, copied=copied):
+            points.add(image.get("backup_of", {}).get("point") or image["uuid"])
+            if len(points) > SEARCHED_MAX:
+                return
+            yield image
+
+    def last_in(self, view: View, zone: str) -> list[Image]:
+        """Return the zone's last copies, the newest first."""
+        found = (kept.last_copy(view, zone, number) for number in self.last.get(zone, ()))
+        return sorted(filter(None, found), key=order, reverse=True)
+
+    def last_copies(self, view: View) -> list[Image]:
+        """Return those of all zones, the newest first. Each zone's copy has a record of its own."""
+        return sorted((image for zone in self.last for image in self.last_in(view, zone)), key=order, reverse=True)
+
+
+def intact(view: View, zone: str, last: list[Image]) -> list[Image]:
+    """Return those of the zone's last copies that it has not reported as unreadable."""
+    return [image for image in last if image["number"] not in doubts_of(view, zone)["kept"]]
 
 
 def read(view: View, key: bytes) -> Row:
     if (row := view.get(ROWS + key)) is None:
         return Row(key)
     numbers, last, place, *drill = unpack_row(row)
+    last = {zone: [held] if isinstance(held, int) else held for zone, held in last.items()}
     finding = view.get(FINDINGS + key)
     return Row(key, numbers, last, place, Drill(*drill) if drill else None, unpack_row(finding) if finding else None)

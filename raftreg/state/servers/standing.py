@@ -6,7 +6,7 @@ only from what was recorded at the delete. A copy without a record is `unrecorde
 
 from __future__ import annotations
 
-from itertools import islice, takewhile
+from itertools import takewhile
 
 from raftreg.service import recovery_points
 from raftreg.state import archived
@@ -33,10 +33,11 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
         return found | {"standing": "deleted" if number else "unknown"}
     row = rows.read(view, rows.key_of((server["server"], server["project"])))
     order = recovery_points.order({"created_at": 0, **copy, "number": number})
-    newer = list(takewhile(lambda one: recovery_points.order(one) > order, islice(row.images(view), rows.SEARCHED_MAX)))
+    newer = list(takewhile(lambda one: recovery_points.order(one) > order, row.recent(view)))
     was_counted = tombstone is not None and zone in tombstone["holders"]
-    if successors := _successors(view, row, zone, (0, 0) if was_counted and not newer else order):
-        found["successors"] = [at for one in successors for at in _in_zone(one, zone)]
+    is_newest = all(recovery_points.are_siblings(server, image.get("backup_of", {})) for image in newer)
+    if successors := _successors(view, row, zone, (0, 0) if was_counted and is_newest else order):
+        found["successors"] = [[_in_zone(image, zone) for image in point] for point in successors]
         return found | {"standing": "superseded"}
     standing: Standing = "unrecorded"
     if number is None:
@@ -63,19 +64,18 @@ def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone
     return (number, image, tombstone) if is_same else (None, None, None)
 
 
-def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) -> list[Image]:
-    """Return the server's later backups of which a rule protects a copy in the zone, the newest first."""
-    copied = list(islice(row.images(view, copied=True), rows.SEARCHED_MAX))
-    found = verdicts.successors(view, read_head(view).level, copied, zone)
-    if (last := row.last_copies(view).get(zone)) and last["number"] not in rows.doubts_of(view, zone)["kept"]:
-        found.append(last)
-    return [one for one in found if recovery_points.order(one) > after]
+def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) -> list[list[Image]]:
+    """Return the server's later recovery points of which a rule protects a copy in the zone."""
+    copies = [*row.recent(view, copied=True), *rows.intact(view, zone, row.last_in(view, zone))]
+    later = [image for image in copies if recovery_points.order(image) > after]
+    return verdicts.successors(view, read_head(view).level, row, later, zone)
 
 
 def has_moved(newer: list[Image], zone: str) -> bool:
-    """Whether one of a server's newer backups has all its copies, and the rules send none to this zone."""
-    rules = (one["replication"]["rules"] for one in newer if "replication" in one and one["size"])
-    return any(set(lacking.values()) == {None} for lacking in rules) and not _is_wanted(newer, zone)
+    """Whether one of a server's newer recovery points has all its copies, and the rules send none to this zone."""
+    ruled = (image for image in newer if "replication" in image and image["size"])
+    copied = (image for image in ruled if set(image["replication"]["rules"].values()) == {None})
+    return not _is_wanted(newer, zone) and bool(recovery_points.complete_points(copied))
 
 
 def _is_wanted(images: list[Image], zone: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 
 from raftreg.service import server_description
-from raftreg.service.recovery_points import DISK, order, server_of, zone_of
+from raftreg.service.recovery_points import DISK, disk_of, order, server_of, zone_of
 from raftreg.state.context import Context
 from raftreg.state.schema import Image
 from raftreg.state.servers import rows
@@ -21,15 +21,19 @@ _DIGEST_BYTES, _TIME_BYTES = 6, 3
 
 
 def is_upload(view: View, image: Image) -> bool:
-    """Whether an image that has just got its data only repeats a backup of the server that it names."""
+    """Whether an image that has just got its data only repeats a backup of its server, or a part of one."""
     if server_description.is_copied(image["properties"], image["created_at"] / 1e6):
         return True
     row = rows.read(view, rows.key_of(server_of(image) or ("", None)))
-    earlier = [*islice(row.images(view), _COMPARED_MAX)] or [*row.last_copies(view).values()]
+    earlier = [*islice(row.images(view), _COMPARED_MAX)] or row.last_copies(view)
     if not earlier or "undeleted_from" in image["properties"] or order(image)[0] < order(earlier[0])[0]:
         return False
     mark, is_elsewhere = _mark(image), zone_of(image) != zone_of(earlier[0])
+    if disk_of(image)[1] > 1 and any(other.get("backup_of") == image["backup_of"] for other in earlier):
+        return True  # the recovery point has this disk already
     if not _is_described(image):
+        if disk_of(earlier[0])[1] > 1:  # a tenant's backup of the root disk must not replace one of all disks
+            return True
         has_descriptions = any(map(_is_described, earlier))
         if is_elsewhere and has_descriptions:
             return True

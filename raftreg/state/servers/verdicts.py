@@ -7,16 +7,17 @@ any image with data in another zone for a recovery point.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, groupby, islice
 from typing import NamedTuple, get_args
 
-from raftreg.service import recovery_points, server_description
-from raftreg.service.recovery_points import Backup, Server, backup_in, holders, order, zone_of
+from raftreg.service import recovery_points, server_description, server_disks
+from raftreg.service.recovery_points import Backup, Server, backup_in, disk_of, holders, order, zone_of
 from raftreg.state import places
 from raftreg.state.schema import ExemptState, Image, ServerState, ZoneFinding
-from raftreg.state.servers.rows import GROUP_BYTES, SEARCHED_MAX, TIME_BYTES, Row, doubts_of
+from raftreg.state.servers import rows
+from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row, doubts_of
 from raftreg.state.tables import View, hash16, pack
 
 EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
@@ -36,17 +37,35 @@ class Group(NamedTuple):
 
 class Verdict(NamedTuple):
     """`newest` is the newest backup, else the newest last copy. `point` has the images of the recovery point, with the
-    root disk first. `finding` is that of the server's own zone."""
+    root disk first. `finding` is that of the server's own zone. `latest` has `newest` and the other disks of its
+    recovery point, as far as they exist. The age counts from `taken_us`. `awaited` is a server whose backups should
+    hold a shared volume, and don't."""
 
     server: Server
     group: Group
     newest: Image | None
     point: list[Image]
     finding: ZoneFinding | None
+    latest: list[Image]
+    taken_us: int
+    awaited: str | None = None
+
+    @property
+    def shares(self) -> dict[bytes, str]:
+        """The servers that hold the shared volumes of the recovery point, by their keys."""
+        root = self.point[0] if self.point else None
+        if root is None or not server_description.is_current(root["properties"], root["created_at"] / 1e6):
+            return {}
+        return {rows.key_of((server, self.server[1])): server for server in server_disks.shares_in(root["properties"])}
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the newest recovery point lacks a disk."""
+        return self.newest is not None and len(self.latest) < disk_of(self.newest)[1]
 
     @property
     def place(self) -> bytes:
-        made_s = self.point[0]["created_at"] // 1_000_000 if self.point and self.group.state not in EXEMPT else 0
+        made_s = self.taken_us // 1_000_000 if self.point and self.group.state not in EXEMPT else 0
         return self.group.key + made_s.to_bytes(TIME_BYTES, "big")
 
     @property
@@ -57,8 +76,8 @@ class Verdict(NamedTuple):
     @property
     def lacks(self) -> set[str]:
         found = set[str](self.finding["lacks"] if self.finding else ())
-        if self.newest is not None:
-            found |= server_description.lacks(self.newest["properties"], self.newest["created_at"] / 1e6)
+        if root := next((image for image in (*self.latest, *self.point) if disk_of(image)[0] == 1), None):
+            found |= server_description.lacks(root["properties"], root["created_at"] / 1e6)
         return found
 
     @property
@@ -66,7 +85,7 @@ class Verdict(NamedTuple):
         """Whether the last run has made no backup of it, and nothing else has since."""
         if self.finding is None or self.finding["result"] not in ("skipped", "failed", "unknown"):
             return False
-        return self.newest is None or self.newest["created_at"] < self.finding["time"]
+        return self.newest is None or self.is_unfinished or self.newest["created_at"] < self.finding["time"]
 
 
 def keepers(image: Image) -> list[str]:
@@ -74,18 +93,46 @@ def keepers(image: Image) -> list[str]:
     return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]
 
 
-def successors(view: View, level: int, images: list[Image], zone: str) -> list[Image]:
-    """Return those of a server's backups that can take the place of another copy in the zone."""
-    there = [image for image in images if zone in keepers(image)]
-    if level < recovery_points.LEVEL:
-        return there
-    points = recovery_points.recovery_points(_backup(view, image) for image in there)
-    usable = {backup.id for point in points if not point.flaw and zone in point.zones for backup in point.backups}
-    return [image for image in there if image["uuid"] in usable]
+def successors(view: View, level: int, row: Row, images: list[Image], zone: str) -> list[list[Image]]:
+    """Return the recovery points among a server's backups and last copies that can replace other copies in the zone.
+
+    One with a last copy need only be complete, or a server whose points all have a flaw would keep each of them.
+    """
+
+    def is_usable(point: list[Image]) -> bool:
+        if level < recovery_points.LEVEL or any(map(row.is_last, point)):
+            return True
+        whole = recovery_points.RecoveryPoint([_backup(view, image) for image in point])
+        return not whole.flaw and zone in whole.zones
+
+    there = sorted((image for image in images if zone in keepers(image)), key=order, reverse=True)
+    return list(filter(is_usable, recovery_points.complete_points(there)))
 
 
 def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
     """The row must be listed. `can_read(zone)`: whether that zone's copies count; by default all do."""
+    verdict = alone = _judge_alone(view, level, row, can_read)
+    if level < recovery_points.LEVEL or alone.group.state not in ("safe", "behind"):
+        return alone
+    for key, server in alone.shares.items():
+        other = rows.read(view, key)
+        holder = _judge_alone(view, level, other, can_read) if other.has_data else None
+        zones = [zone for zone in verdict.group.holders if holder and _restores_volumes(holder, alone.group.zone, zone)]
+        if holder is None or not zones:
+            return alone._replace(group=alone.group._replace(state="volumes"), awaited=server)
+        group = verdict.group._replace(holders=zones)
+        verdict = verdict._replace(group=group, taken_us=min(verdict.taken_us, holder.taken_us))
+    return verdict
+
+
+def _restores_volumes(verdict: Verdict, source: str | None, target: str) -> bool:
+    group = verdict.group
+    has_volume = any(image["properties"].get(server_disks.DISK_ID) for image in verdict.point)
+    is_restored = group.state not in ("deleted", "drill_failed", "owner_unknown")
+    return has_volume and is_restored and group.zone == source and target in group.holders
+
+
+def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:
     last, finding = row.last_copies(view), row.finding
     if (newest := _newest(view, level, row, last)) is None:
         assert finding is not None, "nothing is left of the server"
@@ -95,20 +142,36 @@ def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bo
         server, zone = recovery_points.server_of(newest), zone_of(newest)
     assert server is not None, "the newest image is no backup"
     images: dict[str, Image] = {}
-    chosen = recovery_points.choose(_copies(view, level, row, last, zone, images), can_read)
+    chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
     point, zones = ([images[backup.id] for backup in chosen.backups], chosen.zones) if chosen else ([], [])
     usable = [at for at in zones if server[1] not in doubts_of(view, at)["owners"]]
     group = Group(zone, "behind", usable or zones)
-    verdict = Verdict(server, group, newest, point, finding if finding and finding["zone"] == zone else None)
+    finding = finding if finding and finding["zone"] == zone else None
+    latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []
+    taken_us = min(backup.taken_us for backup in chosen.backups) if chosen else 0
+    verdict = Verdict(server, group, newest, point, finding, latest, taken_us)
     state = _state(level, row, verdict, bool(usable))
     if level >= recovery_points.LEVEL and not usable and state != "owner_unknown":  # it would count as restorable
         return verdict._replace(group=Group(zone, state, []), point=[])
     return verdict._replace(group=group._replace(state=state))
 
 
-def _newest(view: View, level: int, row: Row, last: dict[str, Image]) -> Image | None:
+def with_siblings(image: Image, others: Iterable[Image]) -> list[Image]:
+    """Return the backup and the other disks of its recovery point, by disk. It reads no further than needed."""
+    found = {disk_of(image): image}
+    siblings = (other for other in others if are_siblings(image, other) and disk_of(other) not in found)
+    for sibling in islice(siblings, disk_of(image)[1] - 1):
+        found[disk_of(sibling)] = sibling
+    return [found[disk] for disk in sorted(found)]
+
+
+def are_siblings(image: Image, other: Image) -> bool:
+    return recovery_points.are_siblings(image.get("backup_of", {}), other.get("backup_of", {}))
+
+
+def _newest(view: View, level: int, row: Row, last: list[Image]) -> Image | None:
     first = None
-    for image in chain(islice(row.images(view), SEARCHED_MAX), sorted(last.values(), key=order, reverse=True)):
+    for image in chain(row.recent(view), last):
         if level < recovery_points.LEVEL or backup_in(image).is_trusted:
             return image
         first = first or image
@@ -138,15 +201,13 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
     if lacks & {"volumes", "vtpm"}:  # these last, so they must not hide a new failure
         return "volumes" if "volumes" in lacks else "vtpm"
     numbers = {image["number"] for image in verdict.point}
-    is_current = newest["number"] in numbers and numbers.isdisjoint(row.last.values())
+    is_current = newest["number"] in numbers and not any(map(row.is_last, verdict.point))
     return "safe" if is_current and newest["status"] == "active" and all(map(keepers, verdict.point)) else "behind"
 
 
-def _copies(
-    view: View, level: int, row: Row, last: dict[str, Image], zone: str | None, images: dict[str, Image]
-) -> Iterator[Backup]:
+def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str, Image]) -> Iterator[Backup]:
     """Yield the backups with their copies outside the server's zone, the newest first, and note them in `images`."""
-    intact = [image for at, image in last.items() if image["number"] not in doubts_of(view, at)["kept"]]
+    intact = [image for at in row.last for image in rows.intact(view, at, row.last_in(view, at))]
     if level < recovery_points.LEVEL:
         intact = [image for image in intact if places.is_beyond(view, image, zone)]
     intact.sort(key=order, reverse=True)

@@ -2,12 +2,15 @@
 
 import asyncio
 import random
+import time
 from dataclasses import dataclass
 from uuid import UUID
 
 import msgspec
 import pytest
 
+from raftreg.service import recovery_points
+from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
 from tests.harness.recovery_site import FILES, GroupZone, image_in, recovery_site
 from tests.harness.seeds import SEED
@@ -57,23 +60,30 @@ class Made:
     server: str
     night: int
 
-    @property
-    def data(self):
-        return random.Random(self.server).randbytes(70_000) + random.Random(repr(self)).randbytes(50_000)
+    def data(self, disk):
+        unchanged = random.Random(f"{self.server} {disk}").randbytes(70_000)
+        return unchanged + random.Random(f"{self} {disk}").randbytes(50_000)
 
 
 class Ledger:
     """What was uploaded, and what ams owes. By server, `stored` is the night that its store must have at least,
-    and `served` the same for a restore. The copies in `retained` must stay for the rule's retention period."""
+    and `served` the same for a restore. The copies in `retained` must stay for the rule's retention period.
+    `made` and `disk` say what each UUID is, and `disks` which disks a night of a server has."""
 
     def __init__(self):
-        self.made, self.retained = {}, set()
+        self.made, self.disk, self.disks, self.retained = {}, {}, {}, set()
         self.stored, self.served, self.given_up = (dict.fromkeys(SERVERS, 0) for _ in range(3))
 
-    def among(self, objects):
+    def disks_among(self, objects):
         named = {image_in(data) for name, data in objects.items() if name.endswith(".manifest")}
         whole = set(objects.values())
-        return {made for uuid, made in self.made.items() if uuid in named or made.data in whole}
+        parts = ((uuid, made, self.disk[uuid]) for uuid, made in self.made.items())
+        return {(made, disk) for uuid, made, disk in parts if uuid in named or made.data(disk) in whole}
+
+    def among(self, objects):
+        """The nights of which all disks are there."""
+        found = self.disks_among(objects)
+        return {made for made, disks in self.disks.items() if all((made, disk) in found for disk in disks)}
 
     def owe(self, made):
         if made.night > self.given_up[made.server]:
@@ -89,9 +99,12 @@ class Ledger:
 
 
 class Nights:
-    """The servers of fra rotate with one backup each, and a rule copies to ams. Each step is a method."""
+    """The servers of fra rotate with one backup each, and a rule copies to ams. Each step is a method.
 
-    def __init__(self, site, keep_s, dice):
+    Nova backs up the first server. The others have one of `disk_counts` disks each night, which come in any order."""
+
+    def __init__(self, site, keep_s, dice, disk_counts=(1, 2, 2, 3, 3)):
+        self.disk_counts, self.began_s = disk_counts, time.time() - 1000
         self.registry, self.fra, self.ams, self.dice = site.registry, site.fra, site.ams, dice
         self.keep = {"keep_s": keep_s} if keep_s else {}
         self.ledger, self.night, self.backups, self.snapshots = Ledger(), 0, [], []
@@ -118,10 +131,13 @@ class Nights:
             item = plan.choose(series, plan.Wanted("fra"), "ams".__eq__, Outcome(series.server, "", "demo"))
             if item is None or (made := self.ledger.made[item.backup.id]) not in stored:
                 continue
-            if item.backup.kept:
-                await ams.status("POST", f"/zonegw/v1/backups/{item.backup.id}/lend", user="root")
-            async with ams.ask("GET", f"/v2/images/{item.backup.id}/file") as answer:
-                found[series.server] = made.night * (await answer.read() == made.data)
+            disks = []
+            for backup in recovery_points.choose(series.backups, "ams".__eq__).backups:
+                if backup.kept:
+                    await ams.status("POST", f"/zonegw/v1/backups/{backup.id}/lend", user="root")
+                async with ams.ask("GET", f"/v2/images/{backup.id}/file") as answer:
+                    disks.append(await answer.read())
+            found[series.server] = made.night * (disks == [*map(made.data, self.ledger.disks[made])])
         return found
 
     async def check(self):
@@ -175,13 +191,29 @@ class Nights:
     async def live(self, server):
         return await self.fra.clients.all_pages(f"?instance_uuid={server}&sort_key=created_at&sort_dir=desc")
 
-    async def rotate(self):
-        self.night += 1
+    def begin_night(self):
+        """Returns the disks to upload, for each server."""
+        self.night, disks = self.night + 1, {}
         for server in SERVERS:
-            made, fra = Made(server, self.night), self.fra.clients
-            image = await fra.create_active(made.data, image_type="backup", instance_uuid=server)
-            self.ledger.made[image["id"]] = made
-            await self.delete((await self.live(server))[1:])
+            made, count = Made(server, self.night), 1 if server == SERVERS[0] else self.dice.choice(self.disk_counts)
+            self.ledger.disks[made] = range(1, count + 1)
+            disks[made] = self.dice.sample(self.ledger.disks[made], count)
+        return disks
+
+    async def upload(self, made, disk):
+        properties = {"image_type": "backup", "instance_uuid": made.server}
+        if made.server != SERVERS[0]:
+            count = len(self.ledger.disks[made])
+            properties = disk_properties(made.server, disk, count, self.began_s + made.night, time.time())
+        image = await self.fra.clients.create_active(made.data(disk), **properties)
+        self.ledger.made[image["id"]], self.ledger.disk[image["id"]] = made, disk
+
+    async def rotate(self, remaining=None):
+        for made, disks in (remaining or self.begin_night()).items():
+            for disk in disks:
+                await self.upload(made, disk)
+            older = [image for image in await self.live(made.server) if self.ledger.made[image["id"]] != made]
+            await self.delete(self.dice.sample(older, len(older)))
 
     async def delete(self, images):
         """As in Nova, a delete that fails is left to the next night."""
@@ -204,6 +236,17 @@ class Nights:
     async def night_without_copies(self):
         await self.fra.link.disable()
         await self.rotate()
+        await self.settle()
+
+    async def night_with_some_copies(self):
+        """The link fails before each server's last disk."""
+        await self.fra.link.enable()
+        for made, disks in (remaining := self.begin_night()).items():
+            while disks[1:]:
+                await self.upload(made, disks.pop())
+        await self.settle()
+        await self.fra.link.disable()
+        await self.rotate(remaining)
         await self.settle()
 
     async def delete_server(self):
@@ -250,6 +293,7 @@ class Nights:
         for row in (await self.ams.zonegw("data", "deleted", "list"))["images"]:
             new = await self.ams.zonegw("data", "undelete", row["image"])
             self.ledger.made[new["image"]] = self.ledger.made[row["image"]]
+            self.ledger.disk[new["image"]] = self.ledger.disk[row["image"]]
         await self.settle()
 
     async def save_registry(self):
@@ -376,7 +420,7 @@ class Nights:
         async def has_only(wanted):
             await self.tidy_up()
             assert await self.ams.zonegw("data", "deleted", "list") == {"images": [], "held": [], "unregistered": []}
-            assert await self.in_store() <= wanted
+            assert {made for made, _ in self.ledger.disks_among(await self.ams.objects())} <= wanted
             assert wanted or not await self.ams.objects()
 
         await eventually(self.is_reported)
@@ -404,7 +448,8 @@ class Nights:
 
 NIGHTS = {"good_night": 3, "snapshot_during_copies": 3, "rotate": 1}
 OF_FRA = {"delete_server": 2, "try_to_remove_copies": 1, "roll_back_fra": 2, "lose_database_of_fra": 1}
-NEED_FRA = {*NIGHTS, *OF_FRA, "night_without_copies"}
+BAD_NIGHTS = {"night_with_some_copies": 4, "night_without_copies": 2, "rotate": 2}
+NEED_FRA = {*NIGHTS, *OF_FRA, *BAD_NIGHTS}
 EVENTS = {"partition": 6, "restart": 2, "change_rule": 2, "save_registry": 2, "snapshot": 2, "rejoin_gateway": 2}
 PROCEDURES = {
     "restore": 8, "restore_older": 2, "recover_or_rejoin": 4, "roll_back_ams": 8, "lose_database_of_ams": 2,
@@ -421,7 +466,7 @@ def draw(dice):
 
     steps = []
     for _ in range(3):
-        steps += [*some(NIGHTS), *some(EVENTS | OF_FRA), *some({"night_without_copies": 3, "rotate": 1})]
+        steps += [*some(NIGHTS), *some(EVENTS | OF_FRA), *some(BAD_NIGHTS)]
         steps += [*some(PROCEDURES), *some(PROCEDURES | EVENTS | OF_FRA)]
     return [*steps, "lose_fra", *some(PROCEDURES | EVENTS | AFTER_THE_LOSS, 4)] if dice.random() < 0.6 else steps
 
@@ -454,6 +499,7 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
         (0, "night_without_copies undelete restore"),
         (0, "snapshot_during_copies lose_fra roll_back_machine roll_back_ams"),
         (0, "good_night lose_fra roll_back_machine"),
+        (0, "good_night night_with_some_copies night_without_copies lose_fra restore retire"),
     ],
 )
 @pytest.mark.release
@@ -500,4 +546,4 @@ async def test_a_removal_in_an_old_database_spares_a_copy_that_is_the_last_again
     monkeypatch.setattr(part, method, delayed)
     async with recovery_site(tmp_path, deduplicates=part is Sweep) as site:
         steps = ["snapshot_during_removal", "lose_fra", "roll_back_machine", "roll_back_ams"]
-        await Delaying(site, 0, random.Random(0)).run(steps)
+        await Delaying(site, 0, random.Random(0), disk_counts=[1]).run(steps)

@@ -66,7 +66,7 @@ class History:
         match random.randrange(24):
             case 0 | 1:
                 self.make(server, random.choice(({}, {"server_described": note})), size=random.choice((0, 1, 1, 1)))
-            case 2:
+            case 2 | 22:
                 for disk in random.sample(("1/2", "2/2"), random.choice((1, 2, 2))):
                     self.make(server, {"server_described": note, "server_disk": disk})
             case 3:

@@ -1,7 +1,7 @@
 """Parents: the stored images in which the chunks of a new one are looked for.
 
 They are the project's own, or can be downloaded by every project. So neither the time nor the cost of an upload reveals
-anything about the data of another project.
+anything about the data of another project. Each volume counts as a server of its own (`server_disks.lineage`).
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
+from raftreg.service import server_disks
 from zonegw.blobs.dedup import samples
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.ledger import manifests, owners, series
@@ -74,7 +75,9 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
     base: list[str] = []
     with suppress(ValueError):  # no UUID
         base = _stored(read, zone, store, owner, base_ref)
-    if (server := properties.get("instance_uuid")) and (near := nearest(_OF_SERVER, series.name(store, owner, server))):
+    if (server := server_disks.lineage(properties)) and (
+        near := nearest(_OF_SERVER, series.name(store, owner, server))
+    ):
         last = _usable(read, near[0][0], owner)
         if (
             last is not None

@@ -5,6 +5,7 @@ from typing import ClassVar
 
 import msgspec
 
+from raftreg.service import server_disks
 from zonegw.blobs.dedup.layout import Description
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of, family_of, index_build, may_build_on, parents_of
@@ -111,7 +112,7 @@ class ManifestSteps:
         description, parents = Description(key, self._zone, step.store, image=arrival["uuid"]), []
         if (image := self._catalogue.get(self._store.read(), arrival["uuid"])) is not None:
             description.name, description.owner = image["name"], image["owner"]
-            description.created_us, description.server = image["created_at"], image["properties"].get("instance_uuid")
+            description.created_us, description.server = image["created_at"], server_disks.lineage(image["properties"])
             parents = parents_of(self._store.read(), self._zone, step.store, image)
         with self._store.transaction() as txn:
             entries, family = entries_of(description), family_of(description)

@@ -1,0 +1,12 @@
+"""Backups of servers with several disks."""
+
+from raftreg.service.server_description import described
+
+
+def disk_properties(server, disk, count, taken_s, now_s):
+    """Those of disk `disk` of `count`, from 1 on."""
+    return {
+        "image_type": "backup", "instance_uuid": server, "server_disk": f"{disk}/{count}",
+        "server_point": described(server, taken_s), "server_described": described(server, now_s),
+        "server_disk_id": f"{server} {disk}",
+    }  # fmt: skip

@@ -1,0 +1,46 @@
+"""The backup of a volume gets only data of the size that it has stated."""
+
+import time
+
+import pytest
+
+from raftreg.service.server_disks import DISK_BYTES, stated_size
+from tests.harness.disks import disk_properties
+from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
+from tests.zonegw.data.test_repeated_uploads import DATA, SIZE, send
+from zonegw.access.identity import Identity
+from zonegw.errors import BadRequest
+from zonegw.images.images import Request
+
+
+def volume(**more):
+    properties = disk_properties("web", 2, 2, time.time(), time.time())
+    return FORMATS | properties | {"name": "web ß", DISK_BYTES: stated_size(len(DATA), "web ß")} | more
+
+
+async def test_another_size_is_refused_without_an_earlier_attempt_and_after_any_edit(tmp_path):
+    async with running(tmp_path) as zone:
+        for data in (DATA[512:], DATA + bytes(512), b""):
+            for how in ({}, {"chunked": False}, {"verb": "stage"}, {"headers": {SIZE: str(len(data))}}):
+                image = await zone.create(**volume())
+                assert await zone.rename(image, "renamed") == 200
+                assert await zone.patch(image, {"op": "remove", "path": "/image_type"}) == 200
+                for edit in ({"op": "remove"}, {"op": "replace", "value": stated_size(len(data), "renamed")}):
+                    assert await zone.patch(image, edit | {"path": f"/{DISK_BYTES}"}) == 403
+                status, text = await send(zone, image, data, **how)
+                assert (status, DISK_BYTES in text, (await zone.get(image["self"]))["status"]) == (400, True, "queued")
+        assert (await send(zone, image := await zone.create(**volume()), DATA))[0] == 204
+        assert await zone.patch(image, {"op": "remove", "path": f"/{DISK_BYTES}"}) == 200
+        (listed,) = (await zone.get("/zonegw/v1/backups", user="root"))["backups"]
+        assert listed["disk"] == "2/2", "before the registry has accepted it"
+
+
+async def test_an_image_that_inherits_the_properties_has_any_size_and_is_no_backup_of_that_server(tmp_path):
+    async with running(tmp_path) as zone:
+        by_cinder = await zone.create(**volume(name="mine"))
+        by_nova = await zone.create(**volume(name="mine", instance_uuid="booted from it"))
+        unstated = await zone.create(**FORMATS, **{DISK_BYTES: ""})
+        for image in (by_cinder, by_nova, unstated):
+            assert (await send(zone, image, DATA * 2))[0] == 204
+        (listed,) = (await zone.get("/zonegw/v1/backups", user="root"))["backups"]
+        assert (listed["server"], listed["disk"]) == ("booted from it", "1/1")

@@ -1,21 +1,32 @@
 """A recovery point with several disks counts as one, in the report and in last copies."""
 
 from itertools import permutations
+from random import Random
 
 import pytest
 
 from raftreg.service.server_disks import TEMPORARY, stated_size
 from raftreg.state.servers import changes, standing
 from tests.harness.disks import disk_properties
+from tests.harness.seeds import SEED
 from tests.harness.state_life import delete, update
 from tests.raftreg.state import test_servers
 from tests.raftreg.state.test_findings import finding, restores_from, states, sums, with_data
 from tests.raftreg.state.test_rules import copy, rule, settle
 from tests.raftreg.state.test_servers import (
-    ADMIN, BACKUPS, HOUR_US, backup, doubts, last_in, lease, listed, the_server,
+    ADMIN,
+    BACKUPS,
+    HOUR_US,
+    backup,
+    doubts,
+    last_in,
+    lease,
+    listed,
+    the_server,
 )
 
 life = test_servers.life
+RARELY = [pytest.mark.slow, pytest.mark.release]
 
 
 def night(life, count=3, *, made=None, copied=None, server="web", to=("ams",), **of_root):
@@ -52,6 +63,35 @@ def test_a_night_stays_whole_until_all_disks_of_a_later_one_have_arrived(life, c
     life.ok({"op": "record_drill", "zone": "ams", "backup": uuids[0], "failure": None})
     life.ok(copy(wednesday[0], "ams"))
     assert (states(life), last(life, monday + tuesday)) == (["safe"], [])
+
+
+@pytest.mark.parametrize("seed", [SEED, *(pytest.param(SEED + more, marks=RARELY) for more in range(1, 50))])
+def test_a_zone_keeps_exactly_its_newest_whole_night_and_what_follows_it(life, seed):
+    """Runs fail, copies lag, and rotation deletes in any order."""
+    dice, nights, uuids, live, rotated = Random(seed), [], {}, set(), set()
+    arrived = {"ams": set(), "lon": set()}
+    life.ok(rule(**BACKUPS | {"to_zones": [*arrived]}, keep_s=dice.choice([0, 60])))
+    for step in dice.choices(["night", "copy", "delete"], [1, 5, 3], k=50):
+        zone, count = dice.choice([*arrived]), dice.randint(1, 3)
+        if step == "night" or not live:
+            made = dice.sample(range(1, count + 1), dice.choice([count, count, 1]))
+            numbers = night(life, count, made=made, copied=())
+            uuids |= {number: life.image(number)["uuid"] for number in numbers}
+            if len(made) == count:
+                nights.append([number for _, number in sorted(zip(made, numbers, strict=True))])
+                rotated |= live
+            live |= {*numbers}
+        elif step == "copy" and live - arrived[zone]:
+            life.ok(copy(number := dice.choice(sorted(live - arrived[zone])), zone))
+            arrived[zone].add(number)
+        elif step == "delete" and live & rotated:
+            life.ok(delete(number := dice.choice(sorted(live & rotated))))
+            live.remove(number)
+        whole = {at: max(filter(there.issuperset, nights), default=[]) for at, there in arrived.items()}
+        for at, there in arrived.items():
+            wanted = {number for number in there - live if number >= min(whole[at], default=0)}
+            assert {number for number in there - live if at in last_in(life, number)} == wanted
+        assert the_server(life)["disks"] == [uuids[number] for number in max(whole.values())]
 
 
 def test_the_report_takes_the_root_disk_and_the_time_of_the_snapshots(life):

@@ -5,6 +5,7 @@ import time
 import msgspec
 import pytest
 
+from raftreg.cli.connection import AT_RISK
 from raftreg.service import recovery_points
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import until
@@ -42,7 +43,7 @@ async def test_the_zone_is_lost_while_some_disks_are_copied_and_the_night_before
     uuids = [image["id"] for image in monday]
     await until(lambda: site.trashed() == dict.fromkeys(uuids, True), "the deletes")
     assert [server["disks"] for server in await site.client.server("server")] == [uuids]
-    said = " ".join((await raftreg(site.cluster, "server", "show", "server", status=1)).split())
+    said = " ".join((await raftreg(site.cluster, "server", "show", "server", status=AT_RISK)).split())
     assert all(text in said for text in ("quiesced yes", "2/3", *(f"undelete {uuid}" for uuid in uuids)))
     await site.cluster.stop("a")
     rows = (await site.ams.get("/zonegw/v1/backups?zone=fra", user="root"))["backups"]

@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from dataclasses import dataclass
+from functools import lru_cache
 from uuid import UUID
 
 import msgspec
@@ -61,8 +62,12 @@ class Made:
     night: int
 
     def data(self, disk):
-        unchanged = random.Random(f"{self.server} {disk}").randbytes(70_000)
-        return unchanged + random.Random(f"{self} {disk}").randbytes(50_000)
+        return _data(self, disk)
+
+
+@lru_cache(maxsize=256)
+def _data(made, disk):
+    return random.Random(f"{made.server} {disk}").randbytes(70_000) + random.Random(f"{made} {disk}").randbytes(50_000)
 
 
 class Ledger:

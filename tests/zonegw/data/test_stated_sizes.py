@@ -7,10 +7,11 @@ import pytest
 from raftreg.service.server_disks import DISK_BYTES, stated_size
 from tests.harness.disks import disk_properties
 from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
+from tests.harness.uploads import ALICE
+from tests.harness.web_source import web_source
 from tests.zonegw.data.test_repeated_uploads import DATA, SIZE, send
-from zonegw.access.identity import Identity
+from tests.zonegw.imports.test_imports import imported, last_message, method
 from zonegw.errors import BadRequest
-from zonegw.images.images import Request
 
 
 def volume(**more):
@@ -29,10 +30,25 @@ async def test_another_size_is_refused_without_an_earlier_attempt_and_after_any_
                     assert await zone.patch(image, edit | {"path": f"/{DISK_BYTES}"}) == 403
                 status, text = await send(zone, image, data, **how)
                 assert (status, DISK_BYTES in text, (await zone.get(image["self"]))["status"]) == (400, True, "queued")
-        assert (await send(zone, image := await zone.create(**volume()), DATA))[0] == 204
+        image = await zone.create(**volume())
+        assert (await send(zone, image, DATA))[0] == 204
         assert await zone.patch(image, {"op": "remove", "path": f"/{DISK_BYTES}"}) == 200
         (listed,) = (await zone.get("/zonegw/v1/backups", user="root"))["backups"]
         assert listed["disk"] == "2/2", "before the registry has accepted it"
+
+
+async def test_another_size_is_refused_in_version_1_in_an_import_and_in_place(tmp_path):
+    seed_block(tmp_path, 1, 10)
+    async with web_source(DATA[512:]) as source, running(tmp_path, more=source.allowed()) as zone:
+        image = await zone.create(**volume())
+        for purges, status in (("true", 403), ("false", 400)):
+            headers = OCTETS | {"x-glance-registry-purge-props": purges, "x-image-meta-property-a": "b"}
+            assert await zone.status("PUT", "/v1/images/1", data=DATA[512:], headers=headers) == status
+        shown = await imported(zone, image, method("web-download", uri=source.url("/image")))
+        assert (shown["status"], DISK_BYTES in await last_message(zone, image)) == ("queued", True)
+        (zone.gateway.blobs.own_stores.local.directory / image["id"]).write_bytes(DATA[512:])
+        with pytest.raises(BadRequest, match=DISK_BYTES):
+            await zone.gateway.data.image_data.adopt(ALICE, image["id"], "default", image["id"], is_borrowed=False)
 
 
 async def test_an_image_that_inherits_the_properties_has_any_size_and_is_no_backup_of_that_server(tmp_path):

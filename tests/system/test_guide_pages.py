@@ -83,8 +83,10 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
 
         guide.values["UUID"] = copied = upload(guide, AMS, "copied")
         guide.until(f"{CURL} http://{FRA}:9292/v2/images/{copied}/file >/dev/null", on=FRA)
-        guide.run("image-data.md", "Have an image in another zone", "Find lost and unused data")
-        guide.run("image-data.md", "Find incomplete images", "Find and repair damage", "Make room in a cut-off zone")
+        guide.run("image-data.md", "Cache or copy an image in another zone", "Find lost and unused data")
+        guide.run(
+            "image-data.md", "Find incomplete images", "Find and repair corruption", "Free space during a partition"
+        )
         guide.until(f"{CURL} http://{AMS}:9292/v2/images/{copied} | jq -e '.stores | contains(\"fra\")'", on=AMS)
 
         assert "1 more image is listed in all zones" in guide.run("regions.md", "Where an image is listed")
@@ -113,11 +115,11 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.sh("systemctl start raftreg@a")
         guide.until("zonegw status --json | jq -e '.queue_depth == 0'", on=FRA)
 
-        retired = guide.run("zones.md", "A zone is closed or destroyed")
+        retired = guide.run("zones.md", "Retire a closed or lost zone")
         assert only_there in retired
         assert copied not in retired
         guide.patient.append("^zonegw queue export")
-        guide.run("zones.md", "A retired zone comes back")
+        guide.run("zones.md", "Recover data from a retired zone")
         assert guide.sh(f"{CURL} http://{AMS}:9292/v2/images/$NEW/file", on=AMS) == "salvaged"
 
 

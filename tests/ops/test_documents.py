@@ -52,6 +52,12 @@ def test_the_files_that_the_map_names_exist(page):
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
+def test_the_figures_of_the_readme_are_those_of_the_performance_page():
+    figures = set(re.findall(r"([\d,.]+)(?:/s| puts/s| s| MiB) \|", (ROOT / "README.md").read_text()))
+    assert len(figures) > 10
+    assert figures - set((ROOT / "docs/performance.md").read_text().split()) == set()
+
+
 def test_the_map_has_every_package():
     table = set(re.findall(r"(?m)^\| `([\w/]+)/` \|", (ROOT / "docs/architecture.md").read_text()))
     found = [*ROOT.glob("raftreg/*/__init__.py"), *ROOT.glob("zonegw/*/__init__.py")]

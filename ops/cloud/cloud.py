@@ -124,6 +124,8 @@ class Cloud:
         for zone, nova in self.novas.items():
             services = {"compute": nova.url, "placement": nova.placement_url, **self._stand_ins[zone]}
             services |= {kind: service.url for kind, service in self.services(zone).items()}
+            if zone == OTHER and self.cinders:  # both forms of Cinder's address are common
+                services["block-storage"] += "/$(project_id)s"
             self.identity.offer(zone, image=self.image_urls[zone], **services)
             self._configure_gateways(zone)
             self.cluster.start_process(nova.process.name)

@@ -16,7 +16,7 @@ from typing import Any
 
 _libvirt = importlib.import_module("nova.virt.libvirt.driver").LibvirtDriver
 _fake = importlib.import_module("nova.virt.fake").FakeDriver
-_guest_xml = _libvirt._get_guest_xml
+_guest_xml, _add_agent = _libvirt._get_guest_xml, _libvirt._add_qga_device
 _init_host, _spawn = _fake.init_host, _fake.spawn
 
 
@@ -28,6 +28,12 @@ def _wait_for_ports(networks: Any) -> None:
 def _xml_without_cards(driver: Any, context: Any, instance: Any, networks: Any, *more: Any, **options: Any) -> Any:
     _wait_for_ports(networks)
     return _guest_xml(driver, context, instance, [], *more, **options)
+
+
+def _add_private_agent(driver: Any, guest: Any, instance: Any) -> None:
+    """Nova would put the socket of the guest's agent into the machine's /var/lib/libvirt."""
+    _add_agent(driver, guest, instance)
+    guest.devices[-1].source_path = f"{driver._uri().partition('socket=')[2]}-{instance.name}"
 
 
 def _fake_init_host(driver: Any, host: str) -> None:
@@ -70,4 +76,5 @@ def _fake_snapshot(driver: Any, context: Any, instance: Any, image: str, update_
 _libvirt._get_guest_xml = _xml_without_cards
 _libvirt.plug_vifs = _libvirt._unplug_vifs = lambda *_, **__: None
 _libvirt.get_volume_connector = lambda *_: {"host": "local"}  # or it would examine the machine's storage adapters
+_libvirt._add_qga_device = _add_private_agent
 _fake.init_host, _fake.spawn, _fake.snapshot = _fake_init_host, _fake_spawn, _fake_snapshot

@@ -24,7 +24,7 @@ The cloud keeps running. In another terminal, as root:
   openstack --os-cloud {other}-alice server create --flavor {flavor} --no-network --image tuesday {server}
   {raftreg} rule list --config {registry}
   {raftreg} server list --max-age 1d --config {registry}
-  {zonegw} server backup --os-cloud {home}-admin
+  {zonegw} server backup --os-cloud {home}-admin --volumes
   {zonegw} server restore --os-cloud {other}-admin --from {home} --create-networks --dry-run
 
 The administrators are {home}-admin and {other}-admin. Logs are in {logs}.

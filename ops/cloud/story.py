@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 from ops.cloud.cloud import HOME, OTHER, Cloud
 from ops.cloud.guest import Report
 from ops.cloud.opening import IMAGE
-from ops.cloud.user import User, check, until
+from ops.cloud.user import FLAVOR, User, check, until
 from ops.dev.keystone import USER as ADMIN
 
 SERVER, NETWORK, GROUP = "web", "private", "https"
+ON_VOLUME = "db"
 # Longer than Nova's three repetitions of an upload, a second apart.
 STORE_AWAY_S = 5
 
@@ -93,9 +94,12 @@ class Story:
 
     def _back_up_all(self) -> dict[str, Report]:
         """Returns what each guest has reported before its backup."""
+        self._say("Alice boots a third server from a volume.")
+        options = f"--volume {self._home.add_volume(IMAGE)} --network {NETWORK} --security-group {GROUP}"
+        self._home.openstack(f"server create --flavor {FLAVOR} {options} {ON_VOLUME}")
         self._say(f"At night, a timer backs up all servers of {HOME}.")
-        saved = {name: self._home.report(name) for name in (SERVER, "clone")}
-        self._operate(HOME, "backup")
+        saved = {name: self._home.report(name) for name in (SERVER, "clone", ON_VOLUME)}
+        self._operate(HOME, "backup --volumes")
         for name in saved:
             self._home.wait_reported(name, "safe", self._home.backups(name)[-1])
         self._show_report()
@@ -119,14 +123,14 @@ class Story:
         ports = {name: _port_of(self._home, name) for name in before}
         self._say(f"{HOME} is lost: its guests, services and gateways are killed, and their disks are erased.")
         self._cloud.burn(HOME)
-        self._say(f"The operator restores its servers and their networks in {OTHER}.")
+        self._say(f"The operator restores its servers and their networks and volumes in {OTHER}.")
         self._operate(OTHER, f"restore --from {HOME} --create-networks")
         for name, saved in before.items():
             self._check_data(self._console(name, self._other.report(name)), saved)
             check((port := _port_of(self._other, name)) == ports[name], f"its port had {ports[name]}, and has {port}")
             self._say(f"  Its port is as before: {port}.")
-        self._say("Alice also has Cinder make a volume of an earlier backup.")
-        self._say(f"  The volume {self._other.add_volume('wednesday')} is available.")
+        (volume,) = self._other.server(ON_VOLUME)["os-extended-volumes:volumes_attached"]
+        self._say(f"  {ON_VOLUME} runs from the new volume {volume['id']}.")
 
     def _boot(self, user: User, server: str, image: str) -> Report:
         return self._console(server, user.boot(server, image, f"--network {NETWORK} --security-group {GROUP}"))

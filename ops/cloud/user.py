@@ -124,9 +124,10 @@ class User:
         path = f"{kind}s".replace("_", "-").replace("policys", "policies")
         return str(self.neutron(path, {kind: fields})[kind]["id"])
 
-    def add_volume(self, image: str) -> str:
-        """Create a volume from an image, and return its ID once it is available."""
-        volume = self.cinder("volumes", {"volume": {"size": 1, "imageRef": self.image(image)["id"]}})["volume"]["id"]
+    def add_volume(self, image: str | None = None, **fields: object) -> str:
+        """Create a volume, empty or from an image, and return its ID once it is available."""
+        fields = {"size": 1, "imageRef": image and self.image(image)["id"]} | fields
+        volume = self.cinder("volumes", {"volume": fields})["volume"]["id"]
 
         def is_available() -> bool:
             status: str = self.cinder(f"volumes/{volume}")["volume"]["status"]

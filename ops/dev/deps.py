@@ -7,6 +7,7 @@ with the reason; tests that need it are skipped too. The exit status is 1 only i
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -34,6 +35,8 @@ CONDA_PACKAGES = {
     "etcd": "etcd",
     "coredns": "coredns",
 }
+GUEST_DIR = setup.RUN_DIR / "guest"
+GUEST_AGENT = GUEST_DIR / "usr/sbin/qemu-ga"
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
 ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
@@ -355,6 +358,21 @@ def hypervisor_and_database() -> str:
     return "are installed"
 
 
+def linux_guest() -> str:
+    """A boot loader, and in .run a kernel, BusyBox and qemu's agent. Installing those would change this machine."""
+    if GUEST_AGENT.exists() and program("syslinux") and program("mcopy"):
+        return "is installed"
+    or_else, newest = "nothing else will do, as its test needs Debian", "linux-image-cloud-amd64"
+    _install_package("syslinux", "mtools", or_else=or_else)
+    shutil.rmtree(GUEST_DIR, ignore_errors=True)
+    GUEST_DIR.mkdir(parents=True)
+    _unpack_package(newest, GUEST_DIR, or_else=or_else)
+    needs = subprocess.check_output(["dpkg-deb", "--field", *GUEST_DIR.glob("*.deb"), "Depends"], text=True)
+    for package in (*re.findall(r"linux-image-\S+", needs), "busybox-static", "qemu-guest-agent"):
+        _unpack_package(package, GUEST_DIR, or_else=or_else)
+    return f"unpacked into {GUEST_DIR}"
+
+
 def openstack() -> str:
     """The Python environment with OpenStack's services."""
     try:
@@ -390,6 +408,7 @@ DEPENDENCIES = (
     Dependency("wrk", "the benchmark of reads", wrk),
     Dependency("RabbitMQ", "tests of notifications, and make cloud", rabbitmq),
     Dependency("libvirt, qemu and MariaDB", "make cloud and its tests", hypervisor_and_database),
+    Dependency("a Linux guest", "the test of restored volumes with ext4", linux_guest),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
     Dependency("Keystone, Nova, Neutron and Cinder", "make cloud and its tests", openstack),

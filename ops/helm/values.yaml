@@ -94,6 +94,9 @@ serverBackup:
   enabled: false
   schedule: "0 1 * * *"
   timeZone: Etc/UTC
+  # Whether to back up Cinder volumes. With `auto`, a new CronJob does, and an existing one stays as it is.
+  # `helm template` can't see the cluster, and takes `auto` for false.
+  volumes: auto
   # Such as ["--keep", "14"].
   options: []
   # The keys of the Secret RELEASE-server-backup, which appear in /etc/openstack. Add that of a `cacert`.

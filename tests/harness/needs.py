@@ -33,6 +33,7 @@ PROGRAMS = {
     "cc": ("cc", "as", "ld"),
     "ceph": ("ceph", "ceph-mgr", "ceph-mon", "ceph-osd", "rados", "radosgw", "radosgw-admin", "rbd"),
     "chromium": ("chromium|chromium-browser",),
+    "linux guest": ("ldd", "mattrib", "mcopy", "mformat", "mke2fs", "mmove", "syslinux"),
     "nova": ("as", "libvirtd", "mariadb", "mariadbd", "objcopy", "qemu-img", "qemu-system-x86_64", "unshare", "uptime"),
     "prometheus": ("prometheus", "promtool"),
     "rabbitmq": ("epmd", "erl"),
@@ -54,6 +55,7 @@ FILES = {
     "ansible": setup.ANSIBLE.stamp,
     "image-manager": setup.IMAGE_MANAGER.stamp,
     "docs": setup.DOCS.stamp,
+    "linux guest": deps.GUEST_AGENT,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
 }
 # A link of such a name to an empty file hides the library from a child.

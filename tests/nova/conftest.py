@@ -6,7 +6,7 @@ from ops.cloud import opening
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.user import User
 
-NEEDS = pytest.mark.needs("ceph", "haproxy", "mount", "nova", "openstack", "rabbitmq", "toxiproxy")
+NEEDS = pytest.mark.needs("ceph", "haproxy", "mount", "nova", "openstack", "qemu-io", "rabbitmq", "toxiproxy")
 # Beside other tests, a cloud gets a fifth of the machine.
 TIMEOUT_S = 1200
 MARKS = [NEEDS, pytest.mark.timeout(TIMEOUT_S)]

@@ -70,7 +70,11 @@ class Operator(User):
 def request(user, flavor=FLAVOR, **fields):
     """A request for a server, without its name."""
     (found,) = (one["id"] for one in user.ask(f"{user.nova.url}/flavors")["flavors"] if one["name"] == flavor)
-    return {"imageRef": user.image(IMAGE)["id"], "flavorRef": found, "networks": "none"} | fields
+    server = {"imageRef": user.image(IMAGE)["id"], "flavorRef": found, "networks": "none"} | fields
+    if (disks := fields.get("block_device_mapping_v2")) and all(disk.get("boot_index") != 0 for disk in disks):
+        root = {"uuid": server["imageRef"], "source_type": "image", "destination_type": "local", "boot_index": 0}
+        server["block_device_mapping_v2"] = [root, *disks]
+    return server
 
 
 def create(user, name, **fields):

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ops.cloud.cloud import HOME, ZONES
 from ops.cloud.user import User, until
+from tests.nova import volumes
 from tests.nova.operators import Operator, request, settled
 
 # All other fields of Neutron are compared.
@@ -53,6 +54,8 @@ class Tenant(User):
 
     @property
     def project(self):
+        if self.name == "admin":
+            return self.operator.keystone.ask("GET", "projects?name=admin")["projects"][0]["id"]
         return self.name if len(self.name) == 32 else self.operator.project(self.name)
 
     @property
@@ -124,15 +127,13 @@ class Tenant(User):
 
     def back_up_to(self, other, options=""):
         """Returns the backups' IDs by the servers' names."""
-        backups = {
-            name: row["backup"] for name, row in self.run(f"backup --per-host 4 {options}").items() if row["backup"]
-        }
+        rows = self.run(f"backup --per-host 4 {options}")
+        backups = {name: row["backup"] for name, row in rows.items() if row["backup"]}
+        images = {*backups.values(), *(part["backup"] for row in rows.values() for part in row["volumes"])} - {None}
         operator = other.operator
 
         def are_copied():
-            return {*backups.values()} <= {
-                row["id"] for row in operator.all_backups() if other.zone in row.get("stores", "")
-            }
+            return images <= {row["id"] for row in operator.all_backups() if other.zone in row.get("stores", "")}
 
         until("the copies", are_copied)
         return backups
@@ -181,6 +182,7 @@ class Tenant(User):
                 "ports": [
                     of_port(tables["ports"][card["id"]]) for card in stored("network_info", "instance_info_caches")
                 ],
+                "volumes": volumes.records(self, server),
                 "keys": [pair["nova_object.data"]["public_key"] for pair in pairs],
                 "groups": [
                     (row["name"], row["policy"], row["rules"]) for row in groups if server["id"] in row["members"]

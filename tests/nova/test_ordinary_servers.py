@@ -1,4 +1,4 @@
-"""Eight ordinary servers with guests are restored completely, by one command, after the loss of their zone."""
+"""Ten ordinary servers with guests are restored completely, by one command, after the loss of their zone."""
 
 from types import SimpleNamespace
 
@@ -6,6 +6,8 @@ import pytest
 
 from ops.cloud.cloud import HOME, ZONES, Plan
 from ops.cloud.identity import Way
+from ops.cloud.opening import IMAGE
+from tests.nova import volumes
 from tests.nova.conftest import MARKS
 from tests.nova.projects import Tenant, assert_equal
 
@@ -14,7 +16,7 @@ pytestmark = [*MARKS, pytest.mark.release]
 
 @pytest.fixture(scope="module", params=[Way.COMMON, Way.SEPARATE])
 def plan(request):
-    return Plan(request.param)
+    return Plan(request.param, volumes=True)
 
 
 def add_networks(user):
@@ -44,18 +46,31 @@ def add_servers(user):
     server = user.build("floating", made.app, security_groups=[{"name": made.web}])
     (port,) = user.neutron(f"ports?device_id={server}")["ports"]
     user.add("floatingip", floating_network_id=user.public(), port_id=port["id"])
+    return made
+
+
+def add_servers_with_volumes(user, network):
+    """The first is as Horizon creates it."""
+    root = volumes.disk(user.image(IMAGE)["id"], source_type="image", volume_size=1, boot_index=0)
+    user.build("boot-volume", network, imageRef="", block_device_mapping_v2=[root])
+    volumes.attach(user, user.build("data-volume", network), volumes.filled(user, name="data"))
 
 
 def test_they_are_equal_in_an_empty_project_and_in_a_prepared_one(cloud, plan):
-    """Alice has nothing in the other zone. Bob's networks are prepared by hand, or by --networks-only."""
+    """Alice has nothing in the other zone. Bob's networks are prepared by hand, or by --networks-only.
+    He has only the eight servers without volumes."""
     pairs = [[Tenant(cloud, zone, name) for zone in ZONES] for name in ("alice", "bob")]
     before = {}
     for home, other in pairs:
         other.public()
-        add_servers(home)
+        made = add_servers(home)
+        if home.name == "alice":
+            add_servers_with_volumes(home, made.app)
         consoles = {server["name"]: home.report(server["name"]) for server in home.servers()}
         before[other] = home.records(), home.counts(), consoles
-        home.back_up_to(other)
+        home.back_up_to(other, "--volumes")
+        volumes.wait_safe(home)
+    assert "18 servers: 18 safe" in cloud.raftreg("server list --max-age 36h")
     alice, bob = before
     if plan.keystones is Way.COMMON:
         add_networks(bob)
@@ -67,7 +82,7 @@ def test_they_are_equal_in_an_empty_project_and_in_a_prepared_one(cloud, plan):
     for user, option in ((alice, "--create-networks"), (bob, "")):
         records, counts, consoles = before[user]
         rows = user.run(f"restore --from {HOME} --floating-ips {option}")
-        assert [(row["result"], row["notes"]) for row in rows.values()] == [("restored", [])] * 8
+        assert [(row["result"], row["notes"]) for row in rows.values()] == [("restored", [])] * len(records)
         assert_equal(records, user.records())
         assert user.counts() == counts
         assert all(user.report(name).continues(console) for name, console in consoles.items())

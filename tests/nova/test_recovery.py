@@ -78,7 +78,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
         "on-volume": "skipped"
     }
     assert "boots from a volume" in first["on-volume"]["reason"]
-    assert first[ODD_NAME]["notes"] == ["the backup lacks its 1 volume"]
+    assert first[ODD_NAME]["notes"] == ["the backup lacks its 1 volume: that needs --volumes"]
     other.wait_safe(4)
     delete(bob, ids.pop("gone"))
     before = {name: console(home, ids[name]) for name in ("web", ODD_NAME)} | {"stopped": at_its_stop}

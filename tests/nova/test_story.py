@@ -13,10 +13,10 @@ def test_a_guest_outlives_outages_and_its_zone_with_its_data(tmp_path):
         assert command.end() == 0
     assert command.output.count("at Nova's first attempt") == 2
     assert command.output.count("1 server: 1 safe") == 2
-    assert "2 servers: 2 safe" in command.output
-    assert "servers in ams: 2 restored" in command.output
-    assert command.output.count("group https, open ports [443]") == 2
-    assert re.search("The volume .* is available", command.output)
+    assert "3 servers: 3 safe" in command.output
+    assert "servers in ams: 3 restored" in command.output
+    assert command.output.count("group https, open ports [443]") == 3
+    assert "db runs from the new volume" in command.output
     first, last = re.findall(r"console of web says: disk (\d+): booted at record (\d+)", command.output)
     assert first[0] == last[0]
     assert 0 == int(first[1]) < int(last[1])

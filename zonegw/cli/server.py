@@ -19,7 +19,7 @@ from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, show
 from zonegw.errors import ConfigError
 from zonegw.servers.retention import KEPT, Decision, Policy
-from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, worked_off
+from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, ServerError, worked_off
 
 if TYPE_CHECKING:
     from zonegw.servers.cloud import Cloud
@@ -30,7 +30,7 @@ EXIT_SKIPPED = 5
 _DRILLED = 5
 _RESTORE_TIMEOUT_S = 7200
 _EXAMPLES = """\
-  zonegw server backup --os-cloud fra
+  zonegw server backup --os-cloud fra --volumes
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
   zonegw server backup --os-cloud fra --keep-daily 7 --keep-weekly 4 --dry-run
   zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
@@ -46,6 +46,7 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "server", "back up this zone's servers, or bring back those of another", _EXAMPLES)
     add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
+    add("--volumes", action="store_true", help="also back up their Cinder volumes, boot and attached")
     add("--tag", action="append", default=[], help="only servers with this tag; if repeated, with all")
     text = "only servers with this metadata; if repeated, with all"
     add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
@@ -76,7 +77,7 @@ def add(commands: Commands) -> None:
     add("--at", type=_time, metavar="TIME", help=text)
     text = "also use copies that the report doesn't count: of deleted backups, or in the lost zone's storage"
     add("--any-copy", action="store_true", help=text)
-    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks and groups")
+    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks, groups and volume types")
     text = "create the networks, subnets, routers, security groups and server groups that this zone lacks"
     add("--create-networks", action="store_true", help=text)
     text = "as --create-networks, but start no server; this also works while the other zone is alive"
@@ -189,10 +190,13 @@ def _backup(arguments: argparse.Namespace) -> int:
     wanted = Wanted(
         selection, _policy(arguments), min_age_s=arguments.min_age, timeout_s=arguments.timeout,
         deadline_s=arguments.deadline, expire_deleted_s=arguments.expire_deleted, is_dry=arguments.dry_run,
+        volumes=arguments.volumes,
     )  # fmt: skip
     run = BackupRun(cloud, wanted)
     with run.posting():
+        run.remove_temporaries(is_last=False)
         _work("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
+        run.remove_temporaries(is_last=True)
         run.settle_deleted(arguments.parallel)
     rows = [one for one in run.outcomes if wanted.is_dry or one.result not in (DONE, RECENT)]
     status = _report(arguments, cloud, run.outcomes, rows, run.remarks())
@@ -261,6 +265,10 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
     elif arguments.drill:
         drill = Drill(builder, arguments.expect or _pattern("login:"))
         removed = work("leftovers", drill.leftovers())
+        try:
+            removed += work("leftover volumes", drill.leftover_volumes())
+        except ServerError as error:
+            remarks.append(f"an earlier drill may have left volumes: {error}")
         count = arguments.count or len(arguments.servers) or _DRILLED
         work("drills", drill.jobs(plan.items, count))
         outcomes = removed + [one for one in outcomes if one.result != READY]
@@ -340,7 +348,7 @@ def _report(
         "name": lambda one: one.name or one.server, "project": lambda one: one.project,
         "result": lambda one: one.result, "age": lambda one: None if one.age_s is None else _age(one.age_s),
         "flavor": lambda one: one.flavor, "networks": lambda one: ", ".join(one.networks),
-        "ID": lambda one: one.server,
+        "volumes": _volumes, "ID": lambda one: one.server,
     }  # fmt: skip
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
     table, floating = PlainTable(*columns), PlainTable("name", "project", "old floating IP", "new floating IP")
@@ -363,6 +371,11 @@ def _report(
     show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *map(printable, lines))
     has_failed = counts[FAILED] or any(row.result == FAILED for row in creations)
     return 1 if has_failed else EXIT_SKIPPED if counts[SKIPPED] else 0
+
+
+def _volumes(outcome: Outcome) -> str | None:
+    sizes = [str(row["size"]) for row in outcome.volumes if row["backup"] or not (row["omitted"] or outcome.backup)]
+    return f"{'+'.join(sizes)} GiB" if sizes else None
 
 
 def _decision(decision: Decision) -> str:

@@ -3,6 +3,7 @@
 nightly       one run of the backup, over all servers
 selection     which servers it chooses, and its other options
 backing_up    the backup of one server
+new_point     the images of a recovery point that is being made
 hosts         compute hosts that are down, stuck or bare metal
 deleted       servers that Nova no longer lists, and the expiry of their backups
 rotation      which images are the command's own backups
@@ -12,13 +13,15 @@ describing    gathers what a backup says of its server
 preparing     creates the networks of a plan
 key_pairs     gives a new server its key pair
 restoring     builds the servers of a plan; drills
-plan          which backup of which server, and what is missing
+plan          which servers are restored, and what is missing
+choice        the recovery point of one server
 offers        what each project may use in this zone
 matching      what a server gets in this zone, and how that differs
 networks      ports, networks, routers and groups
+volumes       snapshots, uploads and restored volumes
 backups       what the gateway lists
 description   a server in the properties of its backup
-details       its ports and its project's networks, in further properties
-cloud         Keystone, Nova, Neutron and the gateway, as the operator or as a project
+details       its ports, its volumes and its project's networks, in further properties
+cloud         Keystone, Nova, Neutron, Cinder and the gateway, as the operator or as a project
 work          outcomes, threads and waiting
 """

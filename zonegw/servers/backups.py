@@ -6,10 +6,11 @@ from dataclasses import dataclass
 
 import msgspec
 
-from raftreg.service import recovery_points, server_description
+from raftreg.service import recovery_points, server_description, server_disks
 from zonegw.servers.cloud import GATEWAY, Cloud
 from zonegw.servers.description import Description, description_in
 from zonegw.servers.details import Details, details_in
+from zonegw.servers.volumes.records import Volume
 from zonegw.servers.work import ServerError
 
 
@@ -28,7 +29,16 @@ class Backup(recovery_points.Backup, kw_only=True):
         return description_in(self.properties, self.created_s)
 
     def details(self) -> Details | None:
-        return details_in(self.properties, self.description())
+        details = details_in(self.properties, self.description())
+        return None if details is None or details.only_volumes else details
+
+    def volumes(self) -> list[Volume]:
+        """In the backup of a root disk that was made with --volumes: all volumes of its server."""
+        return (details_in(self.properties, self.description()) or Details()).volumes
+
+    @property
+    def is_of_volume(self) -> bool:
+        return bool(self.point and self.properties.get(server_disks.DISK_ID))
 
     def server_deleted_s(self) -> float | None:
         """When the backup's server was deleted, if `zonegw server backup` has noted that."""
@@ -50,6 +60,10 @@ class Series:
         """The newest backup that exists, else the newest last copy, else the newest retained one."""
         return min(self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
 
+    def description(self) -> Description | None:
+        """The newest. Only the backups of root disks have one."""
+        return next(filter(None, (backup.description() for backup in self.backups)), None)
+
     def deleted_s(self) -> float | None:
         return self.newest().server_deleted_s()
 
@@ -60,6 +74,12 @@ class Series:
 
 def is_nova_id(text: str) -> bool:
     return re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", text) is not None
+
+
+def lend(cloud: Cloud, backup: Backup) -> None:
+    """If the backup is deleted, grant its project temporary access to the retained copy."""
+    if backup.kept:
+        cloud.ask(GATEWAY, "POST", f"zonegw/v1/backups/{backup.id}/lend")
 
 
 def listed(cloud: Cloud, zone: str) -> Iterator[Backup]:

@@ -29,13 +29,15 @@ from zonegw.takeover.login import endpoint_of
 
 Document = dict[str, Any]
 
-KEYSTONE, NOVA, NEUTRON, GATEWAY = "Keystone", "Nova", "Neutron", "the gateway"
-TASK = "OS-EXT-STS:task_state"
+KEYSTONE, NOVA, NEUTRON, CINDER, GATEWAY = "Keystone", "Nova", "Neutron", "Cinder", "the gateway"
+TASK, ROOT_DEVICE = "OS-EXT-STS:task_state", "OS-EXT-SRV-ATTR:root_device_name"
 # Rocky's, which lists flavors with their extra specs.
 _NOVA_VERSION = "2.61"
 # They add: full host names, more characters in the names of keys, host names, reasons of locks, rules of groups.
 _LATER_NOVA_VERSIONS = ("2.94", "2.92", "2.90", "2.73", "2.64")
-_TYPES = {NOVA: "compute", NEUTRON: "network", GATEWAY: "image"}
+# That of Queens, which has shared volumes.
+_CINDER_VERSION = "3.50"
+_TYPES = {NOVA: "compute", NEUTRON: "network", CINDER: "block-storage", GATEWAY: "image"}
 _REPEATED: dict[str, Any] = {
     "connect_retries": 3, "status_code_retries": 3, "retriable_status_codes": [429, 500, 502, 503, 504],
 }  # fmt: skip
@@ -69,6 +71,7 @@ class Cloud:
         self._lock = threading.Lock()
         self._tokens: dict[tuple[str, bool], str] = {}
         self._tokens_from: str | None = None
+        self._projects_by_token: dict[str | None, str] = {}
         self._trusts: dict[str, str] = {}
         self._logged_in_s, self._clock_s = time.monotonic(), time.time() - time.monotonic()
         self.joined: list[str] = []
@@ -89,6 +92,8 @@ class Cloud:
                 "and not with an application credential"
             )
         self.user, self.project = str(access.user_id), access.project_id
+        if self.has(CINDER) and not re.search("/v3(/|$)", self._urls[CINDER]):
+            self._urls[CINDER] += f"/v3/{self.project}"
         self._parent_login = _unscoped(auth, session, self._urls[KEYSTONE])
         self.zone = self._own_zone(access.username)
         self.projects: dict[str, Document] = {one["id"]: one for one in self.each(KEYSTONE, "projects", "projects")}
@@ -116,6 +121,10 @@ class Cloud:
         if not (project := found[0] if found else keystone_form(typed)):
             raise ConfigError(f"Keystone has no project {typed!r:.80}: see `openstack project list`")
         return project
+
+    def has(self, service: str) -> bool:
+        """Whether the service catalogue has it in this region."""
+        return bool(self._urls.get(service))
 
     def name_of(self, project: str) -> str:
         return str(self.projects.get(project, {}).get("name", project))
@@ -196,16 +205,20 @@ class Cloud:
     def _send(
         self, service: str, method: str, path: str, body: Any, token: str | None, query: Document
     ) -> requests.Response:
-        if not self._urls.get(service):
+        if not self.has(service):
             raise Refused(f"the service catalogue has no endpoint of type {_TYPES[service]} in this region", None)
         version, repeat = query.pop("version", _NOVA_VERSION), query.pop("repeat", method != "POST")
         headers = {"OpenStack-API-Version": f"compute {version}", "Accept": "application/json"}
+        url = self._urls[service]
+        if service == CINDER:  # its address may end with the token's project
+            headers["OpenStack-API-Version"] = f"volume {_CINDER_VERSION}"
+            url = url.replace(f"/v3/{self.project}", f"/v3/{self._projects_by_token.get(token, self.project)}")
         headers |= {"X-Auth-Token": token} if token else {}
         if method == "PATCH":
             headers["Content-Type"] = "application/openstack-images-v2.1-json-patch"
         try:
             answer = self._session.request(
-                f"{self._urls[service]}/{path}", method, json=body, params=query, headers=headers, raise_exc=False,
+                f"{url}/{path}", method, json=body, params=query, headers=headers, raise_exc=False,
                 authenticated=token is None, log=False, **(_REPEATED if repeat else {}),
             )  # fmt: skip
         except ClientException as error:
@@ -233,6 +246,7 @@ class Cloud:
                 self._tokens, self._tokens_from = {}, own
             if (project, only_member) not in self._tokens:
                 self._tokens[project, only_member] = self._new_token(project, only_member)
+                self._projects_by_token[self._tokens[project, only_member]] = project
             return self._tokens[project, only_member]
 
     def _new_token(self, project: str, only_member: bool) -> str:
@@ -302,5 +316,5 @@ def _message(answer: requests.Response) -> str:
 
 
 def seconds_of(time_text: str) -> float:
-    """A time of Nova or the gateway, in seconds since 1970."""
+    """A time of Nova, Cinder or the gateway, in seconds since 1970."""
     return datetime.fromisoformat(time_text.removesuffix("Z")).replace(tzinfo=UTC).timestamp()

@@ -102,7 +102,7 @@ class DeletedServers:
     def _is_chosen(self, series: Series) -> bool:
         """Nova forgets the tags of a deleted server. Its last description has them, but no availability zone."""
         selection = self._wanted.selection
-        description = next(filter(None, (backup.description() for backup in series.backups)), None)
+        description = series.description()
         if selection.servers or not description or not series.has_nova_id():
             return False
         server: Document = {"id": series.server, "name": series.name(), "tenant_id": series.project}

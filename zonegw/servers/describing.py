@@ -11,15 +11,14 @@ from msgspec.structs import replace
 
 from zonegw.servers.cloud import GATEWAY, NOVA, Cloud, Document, seconds_of
 from zonegw.servers.description import Description, describe, description_in
-from zonegw.servers.details import FORMAT, Details, KeyPair, details_in, pieces_of
+from zonegw.servers.details import Details, KeyPair, details_in
 from zonegw.servers.networks.inventory import Inventory
 from zonegw.servers.networks.topology import Group, Network, Port, Resource, Router, ServerGroup, Topology
+from zonegw.servers.volumes.cinder import image_of
 
 # A run takes hours, and a project's topology takes ten requests.
 _TOPOLOGY_AGE_MAX_S = 300
 _MAC = "OS-EXT-IPS-MAC:mac_addr"
-_ONLY_USED = "its project's networks are too large for a backup, which has only those that the server uses"
-_NO_DETAILS = "its networks and rules are too large for a backup: a restore needs them prepared, and can't compare them"
 _UNKNOWN_ORDER = "Nova did not show the order of its ports, which may differ"
 
 
@@ -31,10 +30,8 @@ class Describer:
         self._topology_of: Callable[[str], Topology] = Inventory(cloud).of
         self._expires_s = 0.0
 
-    def describe(
-        self, server: Document, backups: Iterable[Document], notes: list[str]
-    ) -> tuple[Description, dict[str, str]]:
-        """Return the description, and the properties with the details. `backups` are the server's earlier images."""
+    def describe(self, server: Document, backups: Iterable[Document]) -> tuple[Description, Details]:
+        """`backups` are the server's earlier images."""
         topology = self._topology(server)
         own = {network.name for network in topology.all(Network) if not network.owner}
         description = describe(server, self._cloud.name_of(server["tenant_id"]), own)
@@ -44,12 +41,7 @@ class Describer:
         if server.get("locked") and self._cloud.has_nova("2.73"):
             shown = self._cloud.ask(NOVA, "GET", f"servers/{server['id']}", version="2.73")["server"]
             details.lock = shown["locked_reason"] or ""
-        if not (pieces := pieces_of(details)):
-            details.remarks.append(_ONLY_USED)
-            pieces = pieces_of(details.holding(details.used()))
-            notes.append(_ONLY_USED if pieces else _NO_DETAILS)
-        description.details = FORMAT, len(pieces)
-        return description, pieces
+        return description, details
 
     def _topology(self, server: Document) -> Topology:
         with self._lock:
@@ -70,7 +62,8 @@ class Describer:
 
     def _in_images(self, server: Document, backups: Iterable[Document]) -> Iterator[KeyPair]:
         """For a pair that is deleted, as that of a restored server is."""
-        base = self._cloud.find(GATEWAY, f"v2/images/{server['image']['id']}")
+        base_id = image_of(self._cloud, server)
+        base = self._cloud.find(GATEWAY, f"v2/images/{base_id}") if base_id else None
         for image in (*backups, base):
             if image and image["owner"] == server["tenant_id"]:
                 details = details_in(image, description_in(image, seconds_of(image["created_at"])))

@@ -49,7 +49,8 @@ class Network(msgspec.Struct, array_like=True, frozen=True):
 class Description(msgspec.Struct, omit_defaults=True):
     """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret.
     `keep` has the retention policy of the run, if that keeps days, weeks or months. `details` has the format of the
-    details and the number of their pieces. `ancestors` are the IDs of the servers from which this one was restored."""
+    details and the number of their pieces. `ancestors` are the IDs of the servers from which this one was restored.
+    `volumes` are those that no backup holds, unless they are excluded."""
 
     flavor: Flavor
     project: str = ""
@@ -73,6 +74,11 @@ class Description(msgspec.Struct, omit_defaults=True):
         return bool(self.volumes or self.vtpm or "volumes" in self.left_out)
 
 
+def is_secret(key: str, value: str) -> bool:
+    """Whether an item of metadata must stay out of backups."""
+    return bool(_SECRET.search(key)) or "PRIVATE KEY" in value
+
+
 def is_own_tag(tag: str) -> bool:
     """Whether the tag is one of these commands. A restore would take a server that inherits it for another one."""
     return tag in (UNFINISHED, DRILL) or tag.startswith(RESTORED_FROM)
@@ -83,9 +89,13 @@ def is_drill(server: Mapping[str, Any]) -> bool:
     return DRILL in server["tags"] and server["name"].startswith(f"{DRILL}-") and not server["addresses"]
 
 
-def lacks_of(server: Mapping[str, Any], *, vtpm: bool) -> list[Lack]:
+def has_volumes(server: Mapping[str, Any]) -> bool:
+    return bool(server.get(VOLUMES) or not server["image"])
+
+
+def lacks_of(server: Mapping[str, Any], *, vtpm: bool, saves_volumes: bool = False) -> list[Lack]:
     """Return what the server has, and no backup holds."""
-    volumes = server.get(VOLUMES) or not server["image"]
+    volumes = has_volumes(server) and not saves_volumes
     has: dict[Lack, object] = {"volumes": volumes, "vtpm": vtpm, "ephemeral": server["flavor"].get("ephemeral")}
     return [lack for lack in has if has[lack]]
 
@@ -99,7 +109,7 @@ def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str
                 floating.append(address["addr"])
             else:
                 interfaces.setdefault((name, address.get("OS-EXT-IPS-MAC:mac_addr")), []).append(address["addr"])
-    secrets = [key for key, value in server["metadata"].items() if _SECRET.search(key) or "PRIVATE KEY" in value]
+    secrets = [key for key, value in server["metadata"].items() if is_secret(key, value)]
     return Description(
         Flavor(flavor["original_name"], flavor["vcpus"], flavor["ram"], flavor["disk"], flavor["ephemeral"]),
         project=project_name,

@@ -1,4 +1,4 @@
-"""A server's *details*: its ports, its project's topology, and its settings beyond the description.
+"""A server's *details*: its ports, its volumes, its project's topology, and its settings beyond the description.
 
 They are properties of each backup, so they are copied, retained and deleted with it. `server_more_0`, `server_more_1`
 and so on hold JSON, compressed with zlib, in base64. The description has their format and their number.
@@ -12,9 +12,11 @@ from collections.abc import Mapping
 from typing import Annotated, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from zonegw.servers.description import PIECE_CHARS, Description
 from zonegw.servers.networks.topology import AnyResource, Group, Network, Port, Resource, ServerGroup, Topology
+from zonegw.servers.volumes.records import Volume
 
 FORMAT = 1
 PREFIX = "server_more_"
@@ -22,6 +24,9 @@ PREFIX = "server_more_"
 PIECES_MAX = 40
 # They bound the work that an edited backup causes. Real details reach PIECES_MAX first.
 _JSON_BYTES_MAX, _RESOURCES_MAX, _ADDRESSES_MAX, _RULES_MAX = 256 * 1024, 500, 500, 5000
+_ONLY_USED = "its project's networks are too large for a backup, which has only those that the server uses"
+_NO_DETAILS = "its networks and rules are too large for a backup: a restore needs them prepared, and can't compare them"
+_NO_METADATA = "the metadata of its volumes are too large for a backup, which has only the properties hw_* and os_*"
 
 
 class KeyPair(msgspec.Struct, frozen=True):
@@ -41,7 +46,7 @@ class KeyPair(msgspec.Struct, frozen=True):
 
 class Details(msgspec.Struct, omit_defaults=True):
     """`ports` and `server_group` are IDs in `resources`. `lock` is the reason, if the server is locked.
-    `remarks` say what no restore can give back."""
+    `remarks` say what no restore can give back. With `only_volumes`, the rest was too large."""
 
     resources: list[AnyResource] = []
     ports: list[str] = []
@@ -52,6 +57,8 @@ class Details(msgspec.Struct, omit_defaults=True):
     description: str | None = None
     extra_specs: dict[str, str] = {}
     remarks: list[str] = []
+    volumes: list[Volume] = []
+    only_volumes: bool = False
 
     def topology(self) -> Topology:
         return Topology(self.resources)
@@ -70,7 +77,7 @@ class Details(msgspec.Struct, omit_defaults=True):
         return len(self.resources) <= _RESOURCES_MAX and addresses <= _ADDRESSES_MAX and rules <= _RULES_MAX
 
     def holding(self, topology: Topology) -> "Details":
-        return msgspec.structs.replace(self, resources=cast("list[AnyResource]", list(topology)))
+        return replace(self, resources=cast("list[AnyResource]", list(topology)))
 
 
 def pieces_of(details: Details) -> dict[str, str]:
@@ -81,6 +88,25 @@ def pieces_of(details: Details) -> dict[str, str]:
     if len(starts) > PIECES_MAX or len(encoded) > _JSON_BYTES_MAX or not details.is_bounded():
         return {}
     return {f"{PREFIX}{number}": text[start : start + PIECE_CHARS] for number, start in enumerate(starts)}
+
+
+def fitting_pieces(details: Details) -> tuple[dict[str, str], list[str]]:
+    """Return the properties with as much of the details as fits, and notes on the rest."""
+    notes = []
+    if not 0 < len(pieces_of(Details(volumes=details.volumes))) <= PIECES_MAX // 2:
+        notes.append(_NO_METADATA)
+        details = replace(details, volumes=list(map(_shortened, details.volumes)), remarks=details.remarks + notes)
+    if pieces := pieces_of(details):
+        return pieces, notes
+    if pieces := pieces_of(replace(details, remarks=[*details.remarks, _ONLY_USED]).holding(details.used())):
+        return pieces, [*notes, _ONLY_USED]
+    pieces = pieces_of(Details(volumes=details.volumes, only_volumes=True)) if details.volumes else {}
+    return pieces, [*notes, _NO_DETAILS]
+
+
+def _shortened(volume: Volume) -> Volume:
+    needed = {key: value[:PIECE_CHARS] for key, value in volume.image_metadata.items() if key[:3] in ("hw_", "os_")}
+    return replace(volume, description="", metadata={}, image_metadata=needed)
 
 
 def details_in(properties: Mapping[str, str], description: Description | None) -> Details | None:

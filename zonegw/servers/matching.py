@@ -32,12 +32,14 @@ _NO_DETAILS = (
 
 @dataclass(frozen=True)
 class Map:
-    """Names or IDs in the lost zone, each with a name or ID in this one. "" leaves a network or a group out."""
+    """Names or IDs in the lost zone, each with a name or ID in this one. "" leaves a network or a group out,
+    and gives a volume the default type."""
 
     flavors: dict[str, str] = field(default_factory=dict)
     networks: dict[str, str] = field(default_factory=dict)
     security_groups: dict[str, str] = field(default_factory=dict)
     server_groups: dict[str, str] = field(default_factory=dict)
+    volume_types: dict[str, str] = field(default_factory=dict)
 
     def by_kind(self) -> dict[type[Resource], dict[str, str]]:
         return {Network: self.networks, Group: self.security_groups, ServerGroup: self.server_groups}
@@ -250,6 +252,8 @@ def _sizes(flavor: Document) -> tuple[int, int, int]:
 
 def _disk_gib(backup: Backup) -> int:
     """Nova lets only administrators boot an image with a flavor whose disk is 0."""
+    if backup.is_of_volume:
+        return 0
     return max(1, backup.min_disk, math.ceil(max(backup.size, backup.virtual_size) / _GIB))
 
 

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
 from functools import cache, partial
 
 from raftreg.service.findings import Result
@@ -10,13 +11,14 @@ from raftreg.service.recovery_points import recovery_points
 from zonegw.servers import backups
 from zonegw.servers.backing_up import BACKUP_TASKS, DONE, RECENT, ServerBackups
 from zonegw.servers.backups import Series
-from zonegw.servers.cloud import GATEWAY, TASK, Cloud, Document, Refused, seconds_of
+from zonegw.servers.cloud import CINDER, GATEWAY, TASK, Cloud, Document, Refused, seconds_of
 from zonegw.servers.deleted import GONE, SETTLED, UNKNOWN, DeletedServers
-from zonegw.servers.description import is_drill, lacks_of
+from zonegw.servers.description import has_volumes, is_drill, lacks_of
 from zonegw.servers.findings import Findings, before_backup
 from zonegw.servers.hosts import HOST
 from zonegw.servers.rotation import is_in_future, to_delete
 from zonegw.servers.selection import Wanted
+from zonegw.servers.volumes.saving import REMOVAL_MAX_S, why_unsupported
 from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, ServerError, worked_off
 
 EXCLUDED = "excluded"
@@ -34,6 +36,8 @@ class BackupRun:
     """
 
     def __init__(self, cloud: Cloud, wanted: Wanted) -> None:
+        if unsupported := why_unsupported(cloud) if wanted.volumes else None:
+            wanted = replace(wanted, volumes=False)
         self._cloud, self._wanted, self._deadline_s = cloud, wanted, time.monotonic() + wanted.deadline_s
         self._backups = ServerBackups(cloud, wanted, self._deadline_s)
         self._image_has_vtpm = cache(self._read_vtpm)
@@ -57,6 +61,19 @@ class BackupRun:
         self._remarks = [f"project {name} has no server that the options choose" for name in sorted(idle)]
         unused = [typed for typed in wanted.selection.excluded if typed not in named]
         self._remarks += [f"--exclude {typed!r:.80} names no server that the options choose" for typed in unused]
+        if unsupported and any(has_volumes(self._servers[job.outcome.server]) for job in self.jobs):
+            self.problems.add(f"--volumes has no effect, and only local root disks are backed up: {unsupported}")
+
+    def remove_temporaries(self, *, is_last: bool) -> None:
+        """Remove what killed or failed backups of any server have left in Cinder; before `jobs`, and after them."""
+        if not (self._wanted.volumes and self._cloud.has(CINDER)) or self._wanted.is_dry:
+            return
+        try:
+            left = self._backups.volumes.temporaries.remove_abandoned(REMOVAL_MAX_S)
+            problems = {f"the {part.title} is left; the next run tries again to delete it" for part in left}
+        except ServerError as error:
+            problems = {f"temporary snapshots and volumes may be left: {error}"}
+        self.problems |= problems if is_last else set()
 
     def posting(self) -> AbstractContextManager[None]:
         """A run whose filters choose nothing must not hide that the zone's nightly run has stopped."""
@@ -99,8 +116,12 @@ class BackupRun:
         selection = self._wanted.selection
         if not selection.concerns(server):
             return
-        lacks = lacks_of(server, vtpm=self._has_vtpm(server))
-        finding = before_backup(server, lacks, self.findings.previous.get(server["id"]), selection)
+        previous = self.findings.previous.get(server["id"])
+        # Until its job has read the server's volumes, the last run's finding about them holds.
+        known = previous["lacks"] if previous else ()
+        has_vtpm = self._has_vtpm(server) or (not server["image"] and "vtpm" in known)
+        lacks = lacks_of(server, vtpm=has_vtpm, saves_volumes=self._wanted.volumes and "volumes" not in known)
+        finding = before_backup(server, lacks, previous, selection)
         if finding and (finding[0] != "not_chosen" or self._is_left_out_on_purpose(server)):
             self.findings.add(server, *finding, lacks)
         if selection.covers(server):

@@ -1,214 +1,60 @@
 """The plan of a restore: for each server of the lost zone, the backup to start from, and all that is missing."""
 
 import difflib
-import unicodedata
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from datetime import UTC, datetime
-from functools import cache
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict
+from functools import cache, partial
 from itertools import groupby
 from urllib.parse import quote
 
-from msgspec import structs
-
-from raftreg.service import recovery_points
-from raftreg.service.recovery_points import RecoveryPoint
+from raftreg.service.server_disks import was_quiesced
 from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
-from zonegw.servers.backups import Backup, Series, is_nova_id
+from zonegw.servers.backups import Backup, Series
+from zonegw.servers.choice import (
+    EXISTS,
+    LEFT_OUT,
+    READY,
+    Existing,
+    Item,
+    Wanted,
+    add_volumes,
+    choose,
+    losses,
+    newest_of_volumes,
+    recovery_point,
+    settle,
+    why_left_out,
+)
 from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, Cloud
-from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
-from zonegw.servers.details import Details
+from zonegw.servers.description import RESTORED_FROM, UNFINISHED
 from zonegw.servers.later import LaterBackups, added_exposures
-from zonegw.servers.matching import Map, Match, Matcher
+from zonegw.servers.matching import Map, Matcher
 from zonegw.servers.networks.creating import NOUNS
 from zonegw.servers.networks.inventory import FUTURE_DEFAULT
 from zonegw.servers.networks.lacking import NEW, Lacking, supply
 from zonegw.servers.networks.topology import FloatingIp, Group, Network, Resource, ServerGroup, Topology
 from zonegw.servers.networks.twins import Twins
 from zonegw.servers.offers import Offers
-from zonegw.servers.work import FAILED, SKIPPED, Outcome, ServerError
+from zonegw.servers.volumes.cinder import image_of
+from zonegw.servers.volumes.planning import VolumeOffer
+from zonegw.servers.work import FAILED, Outcome, ServerError
 
-READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
-# Each takes one of a server's 50 tags.
-_ANCESTORS_MAX = 8
-
-
-@dataclass(frozen=True)
-class Wanted:
-    """Which servers, and as of when. `flavor` and `network` are for servers that no backup describes."""
-
-    zone: str
-    servers: Sequence[str] = ()
-    projects: Sequence[str] = ()
-    at_s: float | None = None
-    names: Map = field(default_factory=Map)
-    flavor: str | None = None
-    network: str | None = None
-    admin_projects: Sequence[str] = ()
-    availability_zone: str | None = None
-    is_drill: bool = False
-    any_copy: bool = False
-    create_networks: bool = False
-    floating_ips: bool = False
-    accept_exposure: bool = False
-
-
-@dataclass(frozen=True)
-class Existing:
-    """A server in this zone's Nova. `is_unfinished`: a restore has begun it."""
-
-    id: str
-    status: str
-    image: str | None
-    is_unfinished: bool
-
-
-@dataclass
-class Item:
-    """A server that has a backup to start from. Its outcome is READY if nothing is missing. `earlier` is the server
-    that an earlier run has begun. `details_s` is the time of the backup that has the details. `original` is the
-    ID of an ancestor that still exists in this zone."""
-
-    series: Series
-    backup: Backup
-    description: Description | None
-    outcome: Outcome
-    match: Match = field(default_factory=Match)
-    earlier: Existing | None = None
-    details: Details | None = None
-    details_s: float = 0
-    original: str | None = None
-    later_exposures: list[str] = field(default_factory=list)
-
-    @property
-    def ancestors(self) -> list[str]:
-        """The IDs of the servers from which the lost one was itself restored."""
-        return list(filter(is_nova_id, self.description.ancestors if self.description else ()))[:_ANCESTORS_MAX]
-
-
-def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outcome: Outcome) -> Item | None:
-    """The backup to start from; without one, `outcome` has the reason. `can_read(zone)`: its copies can be read."""
-    until_s = float("inf") if wanted.at_s is None else wanted.at_s
-    candidates = [one for one in series.backups if int(one.created_s) <= until_s]
-    if why := _why_left_out(series, wanted):
-        outcome.end(FAILED if wanted.servers else LEFT_OUT, why)
-        return None
-    if not candidates:
-        oldest = _moment(series.backups[-1].created_s)
-        outcome.end(
-            FAILED if wanted.servers else SKIPPED, f"it has no backup from before --at; its first is of {oldest}"
-        )
-        return None
-    if not any(backup.is_trusted for backup in candidates):
-        outcome.end(
-            FAILED,
-            f"its backup claims to be of project {candidates[0].project}, and belongs to {series.project}: if only "
-            "administrators are in the latter, name it with --admin-project",
-        )
-        return None
-    if (point := _recovery_point(series, candidates, wanted, can_read)) is None:
-        reason = f"no active backup of it has a copy outside {wanted.zone} that this zone can read"
-        if other := _recovery_point(series, candidates, replace(wanted, any_copy=True), can_read):
-            why = _why_uncounted(series, other.root)
-            reason += f"; --any-copy tries that of {_moment(other.root.created_s)}, which {why}"
-        outcome.end(FAILED, reason)
-        return None
-    backup = next(backup for backup in candidates if backup.id == point.root.id)
-    if candidates[0].id not in {part.id for part in point.backups}:
-        newer = candidates[0]
-        why = _why_uncounted(series, newer) if newer.kept == "delay" or newer.shared else "can't be read here"
-        why = "is deactivated" if newer.status == "deactivated" else why
-        outcome.notes.append(f"its newer backup of {_moment(newer.created_s)} {why}")
-    # A tenant's own snapshot has no description. The last one before it serves, or else the first one after it.
-    place = series.backups.index(backup)
-    nearest = [*series.backups[place:], *reversed(series.backups[:place])]
-    source, description = next(((one, found) for one in nearest if (found := one.description())), (backup, None))
-    if source is not backup:
-        outcome.notes.append(f"its name, flavor and networks come from its backup of {_moment(source.created_s)}")
-    outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"
-    return Item(series, backup, description, outcome, details=source.details(), details_s=source.created_s)
-
-
-def _recovery_point(
-    series: Series, candidates: list[Backup], wanted: Wanted, can_read: Callable[[str], bool]
-) -> RecoveryPoint[Backup] | None:
-    """The one that the registry's report names, unless the operator asks for more."""
-    with_retained = [structs.replace(backup, kept=None) for backup in candidates]
-    if wanted.any_copy:
-        return recovery_points.choose((structs.replace(backup, shared=[]) for backup in with_retained), can_read)
-    if wanted.at_s is not None:
-        return recovery_points.choose(with_retained, can_read)
-    point = recovery_points.choose(candidates, can_read)
-    return point or (recovery_points.choose(with_retained, can_read) if series.server in wanted.servers else None)
-
-
-def _why_uncounted(series: Series, backup: Backup) -> str:
-    is_retained = any(other.id == backup.id and other.kept == "delay" for other in series.backups)
-    return "is deleted, and only retained" if is_retained else "has its copy in the lost zone's storage"
-
-
-def _why_left_out(series: Series, wanted: Wanted) -> str | None:
-    if not series.has_nova_id():
-        return "this is not the ID of a server of Nova"
-    if wanted.servers and (series.server in wanted.servers or wanted.at_s is not None):
-        return None
-    deleted_s = series.deleted_s()
-    if deleted_s is not None and (wanted.at_s is None or deleted_s <= wanted.at_s):
-        return f"it was deleted on {_moment(deleted_s)}; name its ID to restore it anyway"
-    if wanted.at_s is None and not wanted.any_copy and all(one.kept == "delay" for one in series.backups):
-        return "all its backups were deleted; if it still ran, name its ID to restore it from a retained copy"
-    return None
-
-
-def settle(item: Item, found: Sequence[Existing], wanted: Wanted) -> bool:
-    """Whether the servers that are `found` for the item leave nothing to build. Its outcome is then ended."""
-    item.earlier = next((one for one in found if one.is_unfinished), None)
-    server = item.earlier or min(found, key=lambda one: one.status == "ERROR", default=None)
-    if server is None or (server.is_unfinished and server.status == "ERROR"):
-        return False
-    outcome = item.outcome
-    if server.status == "ERROR":
-        outcome.end(FAILED, f"its server {server.id} is in ERROR: repair it, or delete it and repeat the command")
-    elif wanted.at_s is not None and server.image != item.backup.id:
-        moment = _moment(item.backup.created_s)
-        outcome.end(FAILED, f"its server {server.id} is not from the backup of {moment}: to go back, delete it first")
-    elif server.is_unfinished:
-        return False
-    else:
-        outcome.end(EXISTS, "" if server.status in ("ACTIVE", "SHUTOFF") else f"it is {server.status}")
-    outcome.new_server, outcome.backup, outcome.age_s = server.id, None, None
-    outcome.notes.clear()
-    return True
-
-
-def _fit_for_nova(name: str) -> str:
-    """Nova refuses control characters, line breaks, and characters beyond U+FFFF."""
-
-    def is_refused(character: str) -> bool:
-        category = unicodedata.category(character)
-        return category[0] == "C" or category in ("Zl", "Zp") or character > "\uffff"
-
-    return "".join(" " if is_refused(one) else one for one in name).strip()
-
-
-def _moment(time_s: float) -> str:
-    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M} UTC"
-
-
-def losses(description: Description, details: Details | None) -> Iterable[str]:
-    """What the server had, and does not get back."""
-    yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
-    if description.vtpm:
-        yield "its vTPM state is lost: a disk that is sealed to the TPM stays locked"
-    if description.flavor.ephemeral:
-        yield "its ephemeral disk is lost: no backup holds it"
-    if description.key and not (details and details.key_pair):
-        yield f"it gets no key pair: its backup lacks the public key of {description.key!r}"
-    if description.left_out:
-        yield f"its description lacks {listed(description.left_out)}"
+__all__ = [
+    "EXISTS",
+    "LEFT_OUT",
+    "READY",
+    "Existing",
+    "Item",
+    "Plan",
+    "Wanted",
+    "choose",
+    "losses",
+    "settle",
+    "without_effect",
+]
 
 
 def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
@@ -225,6 +71,8 @@ def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
         for details in filter(None, map(Backup.details, series.backups if wanted.names != Map() else ())):
             for resource in details.resources:
                 names.get(f"{resource.kind}s".replace(" ", "_"), set()).update((resource.name, resource.id))
+        for backup in series.backups if wanted.names.volume_types else ():
+            names["volume_types"].update(volume.type for volume in backup.volumes())
     for table, mapped in asdict(wanted.names).items():
         for name in sorted(mapped.keys() - names[table]):
             hint = "".join(f"; did you mean {one!r}?" for one in difflib.get_close_matches(name, names[table], 1))
@@ -235,7 +83,7 @@ def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
 
 def _successors(found: Sequence[Series]) -> dict[tuple[str, str], Series]:
     """By project and ID of a server: a later one that was restored from it, through another zone."""
-    described = ((series, series.newest().description()) for series in found)
+    described = ((series, series.description()) for series in found)
     return {(series.project, key): series for series, said in described if said for key in said.ancestors}
 
 
@@ -287,7 +135,7 @@ class Plan:
         self.remarks = list(without_effect(wanted, found))
         by_project = {project: list(series) for project, series in groupby(found, lambda series: series.project)}
         for project, series in groupby(self._chosen(found), lambda one: one.project):
-            self._plan_project(project, list(series), LaterBackups(by_project[project], wanted.at_s))
+            self._plan_project(project, list(series), by_project[project])
 
     def _check_availability_zone(self, typed: str) -> None:
         zones = self._cloud.ask(NOVA, "GET", "os-availability-zone")["availabilityZoneInfo"]
@@ -315,7 +163,7 @@ class Plan:
     def _named(self, among: list[Series], typed: str) -> Series:
         found = [one for one in among if one.server == typed] or [one for one in among if one.name() == typed]
         if len(found) > 1:  # such as a deleted server, and its successor
-            found = [one for one in found if not _why_left_out(one, self._wanted)] or found
+            found = [one for one in found if not why_left_out(one, self._wanted)] or found
         if len(found) > 1:
             which = listed([f"{one.server!r:.40} of {self._cloud.name_of(one.project)}" for one in found[:10]])
             raise ConfigError(f"{typed!r:.80} may be {which}: give an ID, or --project")
@@ -323,19 +171,26 @@ class Plan:
             raise ConfigError(f"no server {typed!r:.80} has a backup from {self._wanted.zone}: --dry-run lists all")
         return found[0]
 
-    def _plan_project(self, project: str, chosen: list[Series], later_backups: LaterBackups) -> None:
-        cloud, items = self._cloud, []
+    def _plan_project(self, project: str, chosen: list[Series], known: list[Series]) -> None:
+        cloud, items, later_backups = self._cloud, [], LaterBackups(known, self._wanted.at_s)
+        shared = cache(partial(newest_of_volumes, known, self._wanted, self._can_read))
         for series in chosen:
             self.outcomes.append(outcome := Outcome(series.server, series.name() or "", cloud.name_of(project)))
             if later := self._successor(series):
                 outcome.end(LEFT_OUT, f"server {later.server} has replaced it; name its ID to restore it anyway")
             elif item := choose(series, self._wanted, self._can_read, outcome):
-                outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
+                outcome.age_s = max(0, int(cloud.now_s() - item.backup.taken_s))
+                outcome.quiesced = was_quiesced(item.backup.properties, item.backup.created_s)
+                try:
+                    add_volumes(item, shared)
+                except ServerError as error:
+                    outcome.end(FAILED, str(error))
+                    continue
                 if item.details and series.deleted_s() is None:  # a deleted server never had the later rules
                     own, item.details = item.details, later_backups.applied_to(item.details, item.details_s)
                     item.later_exposures = list(added_exposures(own, item.details))
                 items.append(item)
-                if item.description and item.description.has_data_elsewhere():
+                if item.lost_volumes or (item.description and item.description.has_data_elsewhere()):
                     self.incomplete.append(outcome)
         try:
             if problem := cloud.why_unusable(project):
@@ -355,7 +210,7 @@ class Plan:
         if (
             later is None
             or series.server in wanted.servers
-            or not _recovery_point(later, later.backups, wanted, self._can_read)
+            or not recovery_point(later, later.backups, wanted, self._can_read)
         ):
             return None
         return (
@@ -367,8 +222,11 @@ class Plan:
     def _not_there(self, project: str, items: list[Item]) -> list[Item]:
         """A server is there if one of its project has its tag or ID, or its name and one of its backups as image."""
         known: dict[object, list[Existing]] = {}
+        on_volumes = [item for item in items if item.backup.is_of_volume]
+        wanted = {key for item in on_volumes for key in (item.outcome.name, RESTORED_FROM + item.series.server)}
         for server in self._cloud.servers(tenant_id=project) if items else ():
-            image = (server["image"] or {}).get("id")
+            is_needed = server["image"] or wanted & {server["name"], *server["tags"]}
+            image = image_of(self._cloud, server) if is_needed else None
             brief = Existing(server["id"], server["status"], image, UNFINISHED in server["tags"])
             for key in (server["id"], *server["tags"], (server["name"], image)):
                 known.setdefault(key, []).append(brief)
@@ -389,6 +247,7 @@ class Plan:
     def _match(self, project: str, items: list[Item]) -> None:
         wanted, offer = self._wanted, self._offers.of(project)
         room = Counter[tuple[str, str]]() if wanted.is_drill else self._offers.room(project)
+        volumes = VolumeOffer(self._cloud, project)
         # If two servers had the same address, the later one gets it.
         items = sorted(items, key=lambda item: -item.backup.created_us)
         missing = self._supply(project, items, offer.topology, room) if wanted.create_networks else {}
@@ -397,25 +256,17 @@ class Plan:
             offer, wanted.names, self._providers, (old for network in networks for old in network.addresses)
         )
         for item in items:
-            description, server = item.description, item.earlier.id if item.earlier else item.outcome.new_server
-            server = item.original or server  # whose ports and host will be free
-            if description is None:
-                item.match = matcher.undescribed(item.backup, wanted.flavor, wanted.network, server)
-            elif item.details is None:
-                item.match = matcher.described(item.backup, description, server)
-            else:
-                item.match = matcher.detailed(
-                    item.backup, description.flavor, item.details, server, floating=wanted.floating_ips
-                )
+            item.match_with(matcher, wanted)
             item.match.missing += missing.get(item.series.server, ())
             item.match.exposures += item.later_exposures
             item.outcome.floating_ips = [
                 {"old": old.floating_ip_address, "new": None} for old, _ in item.match.wiring.floating
             ]
             if item.original:
+                item.match.missing += volumes.match(item.volumes, wanted.names.volume_types)
                 self._judge_beside_original(item)
             elif item.outcome.result != EXISTS:
-                self._judge(item, room)
+                self._judge(item, room, volumes)
             elif wanted.floating_ips and item.details and item.details.topology().all(FloatingIp):
                 self._judge_existing(item)
 
@@ -449,7 +300,7 @@ class Plan:
             (item.outcome.notes if is_accepted else reasons).append(f"more exposed than before: {exposures}")
         return reasons
 
-    def _judge(self, item: Item, room: Counter[tuple[str, str]]) -> None:
+    def _judge(self, item: Item, room: Counter[tuple[str, str]], volumes: VolumeOffer) -> None:
         outcome, match, is_drill = item.outcome, item.match, self._wanted.is_drill
         outcome.notes += dict.fromkeys(
             [*(losses(item.description, item.details) if item.description else ()), *match.notes]
@@ -463,7 +314,11 @@ class Plan:
         if is_drill and match.flavor:
             outcome.notes += [f"a restore would miss: {missing}" for missing in dict.fromkeys(match.missing)]
             match.missing = []
-        reasons = self._objections(item, match.missing + _take_quota(room, needs))
+        match.missing += (lacking := volumes.match(item.volumes, self._wanted.names.volume_types))
+        short = _take_quota(room, needs)
+        if item.volumes and not (lacking or is_drill):
+            short += _take_quota(volumes.free_quota, volumes.needs(item.volumes))
+        reasons = self._objections(item, match.missing + short)
         is_refused = match.missing or (match.exposures and not (self._wanted.accept_exposure or is_drill))
         outcome.end(FAILED if is_refused else READY, "; ".join(reasons))
 

@@ -8,16 +8,20 @@ import random
 import re
 import threading
 from collections import defaultdict
-from contextlib import ExitStack, nullcontext, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from zonegw.servers.backups import lend
 from zonegw.servers.cloud import GATEWAY, NOVA, TASK, Cloud, Document, Refused
-from zonegw.servers.description import DRILL, RESTORED_FROM, UNFINISHED, is_drill, is_own_tag
+from zonegw.servers.description import DRILL, RESTORED_FROM, UNFINISHED, VOLUMES, is_drill, is_own_tag
 from zonegw.servers.key_pairs import KeyPairs
 from zonegw.servers.networks.creating import Creator
 from zonegw.servers.networks.lacking import NEW
 from zonegw.servers.plan import EXISTS, Item
+from zonegw.servers.volumes.cinder import image_of
+from zonegw.servers.volumes.creating import Unreadable, VolumeCreator, drilled_volumes
 from zonegw.servers.work import FAILED, Job, Outcome, ServerError, looks
 
 RESTORED, PASSED, REMOVED = "restored", "passed", "removed"
@@ -35,12 +39,17 @@ class Builder:
     timeout_s: int
     availability_zone: str | None
 
-    def create(self, item: Item, fields: Document, group: str | None = None) -> str:
-        """Returns the new server's ID."""
+    def create(self, item: Item, fields: Document, disks: list[Document], group: str | None = None) -> str:
+        """Returns the new server's ID. `disks` are the block device mappings of its volumes."""
         cloud, description = self.cloud, item.description
-        if item.backup.kept:
-            cloud.ask(GATEWAY, "POST", f"zonegw/v1/backups/{item.backup.id}/lend")
-        server = {"imageRef": item.backup.id, "flavorRef": (item.match.flavor or {})["id"], "networks": "none"} | fields
+        server = {"flavorRef": (item.match.flavor or {})["id"], "networks": "none"} | fields
+        if not item.backup.is_of_volume:
+            lend(cloud, item.backup)
+            server["imageRef"] = item.backup.id
+            root = {"source_type": "image", "destination_type": "local", "uuid": item.backup.id, "boot_index": 0}
+            disks = [root | {"delete_on_termination": True}, *disks] if disks else []
+        if disks:
+            server["block_device_mapping_v2"] = disks
         if description and description.config_drive:
             server["config_drive"] = True
         if self.availability_zone:
@@ -49,6 +58,9 @@ class Builder:
         return str(
             cloud.ask(NOVA, "POST", "servers", request, self.token(item), version=cloud.nova_version)["server"]["id"]
         )
+
+    def volumes(self, project: str) -> VolumeCreator:
+        return VolumeCreator(self.cloud, project, self.timeout_s, self.availability_zone)
 
     def token(self, item: Item) -> str:
         return self.cloud.token_in(item.series.project, only_member=True)
@@ -77,7 +89,7 @@ class Restore:
 
     def __init__(self, builder: Builder) -> None:
         self._builder, self._cloud, self._key_pairs = builder, builder.cloud, KeyPairs(builder.cloud)
-        self._groups: dict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._locks: dict[str, threading.Lock] = defaultdict(threading.Lock)
         self._doubled: set[str] = set()
 
     def jobs(self, items: list[Item]) -> list[Job]:
@@ -89,8 +101,12 @@ class Restore:
         creator, group = Creator(self._cloud, item.series.project, item.match.target), item.match.server_group
         if item.outcome.result == EXISTS:
             return self._assign_floating_ips(item, creator)
-        # Nova's scheduler can't keep a group's policy for servers that it places at the same time.
-        with self._groups[group] if group else nullcontext():
+        # Nova's scheduler can't keep a group's policy for servers that it places at the same time. And a shared
+        # volume must be created once.
+        shared = {group or "", *(volume.old.id for volume in item.volumes)} - {""}
+        with ExitStack() as stack:
+            for key in sorted(shared):
+                stack.enter_context(self._locks[f"{item.series.project} {key}"])
             try:
                 server = self._build(item, creator)
             except ServerError:
@@ -145,10 +161,12 @@ class Restore:
             cloud.ask(
                 NOVA, "POST", f"{path}/action", {"lock": lock}, self._builder.token(item), version=cloud.nova_version
             )
+        if is_unfinished:
+            self._builder.volumes(item.series.project).finish(item.volumes, [row["id"] for row in server[VOLUMES]])
         cloud.find(NOVA, f"{path}/tags/{UNFINISHED}", "DELETE")
         self._assign_floating_ips(item, creator)
-        if server["image"]["id"] != item.backup.id:
-            outcome.backup, outcome.age_s = server["image"]["id"], None
+        if (image := image_of(cloud, server)) != item.backup.id:
+            outcome.backup, outcome.age_s, outcome.volumes = image, None, []
             outcome.notes.append("an earlier run has built it from another backup")
         outcome.end(RESTORED, "stopped, as it was" if is_stopped else "")
 
@@ -181,6 +199,7 @@ class Restore:
         optional = {"hostname": match.hostname, "description": item.details and item.details.description}
         fields |= {name: value for name, value in optional.items() if value}
         ports, temporary = [new for _, new in match.wiring.ports], match.wiring.temporary
+        disks = self._builder.volumes(item.series.project).restore(item.volumes, item.outcome.notes)
         try:
             fields["networks"] = [{"port": creator.port(port, temporary.get(port.id))} for port in ports] or "none"
             with ExitStack() as stack:
@@ -189,7 +208,7 @@ class Restore:
                     fields["key_name"] = stack.enter_context(holding)
                     if fields["key_name"] != match.key_pair.name:
                         item.outcome.notes.append(f"its key pair is named {fields['key_name']}")
-                self._builder.create(item, fields, match.server_group)
+                self._builder.create(item, fields, disks, match.server_group)
         except Refused as error:
             # The request may have had its effect. Or that of a killed run has taken its ports or quota meanwhile.
             if not any(self._tagged(item) for _ in looks(0 if error.is_definite else _EFFECT_MAX_S)):
@@ -229,27 +248,49 @@ class Drill:
         for server in cloud.servers(tags=DRILL):
             if is_drill(server) and server["user_id"] == cloud.user:
                 outcome = Outcome(server["id"], server["name"], cloud.name_of(server["tenant_id"]))
-                jobs.append(Job(outcome, partial(self._remove_leftover, outcome)))
+                jobs.append(Job(outcome, partial(self._remove_leftover, self._builder.remove, outcome)))
         return jobs
 
-    def _remove_leftover(self, outcome: Outcome) -> None:
-        self._builder.remove(outcome.server)
+    def leftover_volumes(self) -> list[Job]:
+        """The same for volumes, once those servers are gone."""
+        jobs = []
+        for volume in drilled_volumes(self._cloud):
+            project = volume["os-vol-tenant-attr:tenant_id"]
+            outcome = Outcome(volume["id"], f"volume {volume['name']}", self._cloud.name_of(project))
+            jobs.append(Job(outcome, partial(self._remove_leftover, self._builder.volumes(project).remove, outcome)))
+        return jobs
+
+    @staticmethod
+    def _remove_leftover(remove: Callable[[str], None], outcome: Outcome) -> None:
+        remove(outcome.server)
         outcome.end(REMOVED, "an earlier drill has left it")
 
-    def _drill(self, item: Item) -> None:
-        outcome, name = item.outcome, f"{DRILL}-{item.series.server}"
-        try:
-            server_id = self._builder.create(item, {"name": name, "tags": [DRILL]})
-        except ServerError as error:
-            raise ServerError(f"it could not be tried: {error}") from None
-        problems = []
-        try:
-            failure = self._failure(server_id)
-        finally:
+    def _boot(self, item: Item, problems: list[str]) -> str | None:
+        """As `_failure`, with a new server and new volumes. What can't be removed afterwards goes into `problems`."""
+        name, creator = f"{DRILL}-{item.series.server}", self._builder.volumes(item.series.project)
+
+        def clean_up(kind: str, remove: Callable[[str], None], key: str) -> None:
             try:
-                self._builder.remove(server_id)
+                remove(key)
             except ServerError as error:
-                problems.append(f"its server {server_id} is left: {error}")
+                problems.append(f"its {kind} {key} is left: {error}")
+
+        with ExitStack() as stack:
+            try:
+                disks = creator.for_drill(
+                    item.volumes, name, lambda key: stack.callback(clean_up, "volume", creator.remove, key)
+                )
+                server_id = self._builder.create(item, {"name": name, "tags": [DRILL]}, disks)
+            except Unreadable as error:
+                return str(error)
+            except ServerError as error:
+                raise ServerError(f"it could not be tried: {error}") from None
+            stack.callback(clean_up, "server", self._builder.remove, server_id)
+            return self._failure(server_id)
+
+    def _drill(self, item: Item) -> None:
+        outcome, problems = item.outcome, list[str]()
+        failure = self._boot(item, problems)
         try:
             self._cloud.ask(GATEWAY, "POST", "zonegw/v1/drills", {"backup": item.backup.id, "failure": failure})
         except Refused as error:

@@ -51,6 +51,8 @@ def decide(
         why_not = "no keep option covers it" if policy else "expired"
         if any(backup.status in UNFINISHED for backup in point.backups):
             why_not = "unfinished"
+        elif point.flaw == "incomplete" and all(backup.status == "active" for backup in point.backups):
+            why_not = point.flaw
         elif point.flaw:
             reasons.append(point.flaw)
         decisions.append(Decision(images, f"{_time(point):%Y-%m-%dT%H:%M:%SZ}", bool(reasons), reasons or [why_not]))
@@ -78,4 +80,4 @@ def _matches(points: Sequence[Point], policy: Policy) -> dict[str, list[str]]:
 
 
 def _time(point: Point) -> datetime:
-    return datetime.fromtimestamp(point.root.created_s, UTC)
+    return datetime.fromtimestamp(point.taken_s, UTC)

@@ -7,7 +7,9 @@ from raftreg.service import server_description
 from raftreg.service.recovery_points import Backup, backup_claimed_by, newest_first, recovery_points
 from zonegw.servers.cloud import GATEWAY, Cloud, Document
 from zonegw.servers.description import description_in
-from zonegw.servers.retention import KEPT, Decision, Point, Policy, decide
+from zonegw.servers.details import Details, details_in
+from zonegw.servers.retention import KEPT, UNFINISHED, Decision, Point, Policy, decide
+from zonegw.servers.volumes.records import Volume
 
 # The time of the gateway is known to a second, and those of a group differ.
 _CLOCKS_APART_MAX_S = 60
@@ -48,8 +50,26 @@ class OwnBackups:
     def current(self, asked: str | None, since_s: float, now_s: float) -> Point | None:
         """Return the whole point that makes another backup needless: that of the image `asked`, or a recent one."""
         whole = [point for point in self.points if not point.flaw]
-        recent = [at for at in whole[:1] if at.root.created_s > since_s and not is_in_future(at.root, now_s)]
+        recent = [at for at in whole[:1] if at.taken_s > since_s and not is_in_future(at.root, now_s)]
         return next(iter([point for point in whole if point.root.id == asked] or recent), None)
+
+    def partial(self) -> set[str]:
+        """Return the images of the points with volumes that are not finished. Another run may still work on them."""
+        return {
+            backup.id
+            for point in self.points
+            if point.flaw == "incomplete" or any(part.point and part.status in UNFINISHED for part in point.backups)
+            for backup in point.backups
+        }
+
+    def volumes(self, point: Point) -> list[Volume]:
+        image = self.images[point.root.id]
+        return (details_in(image, description_in(image, point.root.created_s)) or Details()).volumes
+
+    def hold_volumes(self) -> None:
+        """For a run that saves no volumes, whose backups must not replace the points that have some."""
+        held = {point.root.id for point in self.points if point.root.point and not point.flaw}
+        self._held |= dict.fromkeys(held, "it has volumes, which this run does not back up")
 
     def default_policy(self) -> Policy:
         """Without a keep option, the periods of the last backup's run hold: a run by hand must not erase the months."""

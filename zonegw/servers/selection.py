@@ -9,7 +9,7 @@ from zonegw.servers.cloud import Document
 from zonegw.servers.retention import Policy
 
 NO_BACKUP = "zonegw-no-backup"
-"""A server with this tag is backed up only if it is named."""
+"""A server with this tag is backed up only if it is named. In the metadata of a volume, it excludes the volume."""
 
 
 @dataclass(frozen=True)
@@ -65,3 +65,4 @@ class Wanted:
     deadline_s: int
     expire_deleted_s: int | None
     is_dry: bool
+    volumes: bool = False

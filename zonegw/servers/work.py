@@ -38,6 +38,8 @@ class Outcome:
     retention: list[Decision] = field(default_factory=list)
     exposures: list[str] = field(default_factory=list)
     floating_ips: list[dict[str, str | None]] = field(default_factory=list)
+    volumes: list[dict[str, str | int | None]] = field(default_factory=list)
+    quiesced: bool | None = None
 
     def end(self, result: str, reason: str = "") -> None:
         self.result, self.reason = result, reason

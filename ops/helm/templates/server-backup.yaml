@@ -1,6 +1,17 @@
 {{- if .Values.serverBackup.enabled }}
 {{- $values := .Values.serverBackup }}
 {{- $job := dict "root" . "component" "server-backup" "values" $values "user" 9292 }}
+{{- $volumes := $values.volumes }}
+{{- if not (kindIs "bool" $volumes) }}
+{{- /* Without a cluster, `lookup` returns no list at all. */}}
+{{- $existing := lookup "batch/v1" "CronJob" .Release.Namespace "" }}
+{{- $volumes = not (empty $existing) }}
+{{- range $existing.items }}
+{{- if eq .metadata.name (include "raftreg.name" $job) }}
+{{- $volumes = has "--volumes" ((first .spec.jobTemplate.spec.template.spec.containers).args | default list) }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 {{ include "raftreg.metadata" $job }}
@@ -30,7 +41,7 @@ spec:
               {{- include "raftreg.container" $job | nindent 14 }}
               # With status 5, only servers were skipped that Nova can't back up. A Job has no other success than 0.
               command: [sh, -c, 'zonegw server backup "$@"; status=$?; [ $status = 5 ] || exit $status', sh]
-              {{- with $values.options }}
+              {{- with concat (ternary (list "--volumes") list $volumes) $values.options }}
               args:
                 {{- /* Kubernetes would replace $(NAME). */}}
                 {{- range . }}

@@ -252,7 +252,8 @@ class _Cloud:
         login = "OS_CLIENT_CONFIG_FILE=/etc/raftreg/clouds.yaml"
         site.sh(FRA, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
         options = {file.name for file in site.path(FRA, "/run/systemd/system").glob("--*")}
-        self._require(options == {"--keep=7", f"--tag={AWKWARD[2:]}"}, f"the backups got the options {options}")
+        expected = {"--volumes", "--keep=7", f"--tag={AWKWARD[2:]}"}
+        self._require(options == expected, f"the backups got the options {options}")
 
     def guards(self) -> None:
         control, site = self._control, self._site

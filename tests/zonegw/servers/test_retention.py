@@ -77,7 +77,7 @@ def test_a_backup_from_the_future_neither_prevents_nor_replaces_the_next():
 
 def test_the_disks_of_a_recovery_point_count_only_together():
     images = [image(day, id=f"{day}.{disk}", **{DISK: f"{disk}/2"}) for day in range(3) for disk in (1, 2)]
-    assert to_delete(rotated(images[:-1], Policy(last=1))) == ["0.2", "0.1"]
+    assert to_delete(rotated(images[:-1], Policy(last=1))) == ["2.1", "0.2", "0.1"]
 
 
 def test_expiry_deletes_the_oldest_first_and_no_protected_backup():

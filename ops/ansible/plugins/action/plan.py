@@ -374,10 +374,14 @@ class _Plan:
             "read_at_start": [f"/etc/zonegw/{file}" for file in (*files, "keystone-ca.pem")],
         }  # fmt: skip
         if "server_backups" in given and host == hosts[0]:
+            options = dict(given["server_backups"])
+            if not isinstance(volumes := options.pop("volumes", None), bool | None):
+                raise Refused(f"{host}: raftreg_server_backups.volumes must be true or false, without quotes.")
+            gateway |= {} if volumes is None else {"backup_volumes": volumes}
             # systemd takes backslashes out twice: from the file's value, and from the words of the command.
             words = [
                 re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
-                for word in as_options(given["server_backups"], "raftreg_server_backups", "zonegw server backup")
+                for word in as_options(options, "raftreg_server_backups", "zonegw server backup")
             ]
             gateway["backup_options"] = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
         return gateway

@@ -1,0 +1,113 @@
+"""The decisions about volumes that need no cloud. tests/nova has the backups and restores."""
+
+import os
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, backup, server
+from zonegw.servers.backups import Series
+from zonegw.servers.choice import Wanted, add_volumes, choose
+from zonegw.servers.cloud import Refused
+from zonegw.servers.description import VOLUMES, describe
+from zonegw.servers.details import Details
+from zonegw.servers.new_point import NewPoint
+from zonegw.servers.retention import Policy
+from zonegw.servers.rotation import OwnBackups, to_delete
+from zonegw.servers.volumes.attached import why_not
+from zonegw.servers.volumes.planning import VolumeOffer
+from zonegw.servers.volumes.records import Volume
+from zonegw.servers.volumes.saving import why_unsupported
+from zonegw.servers.volumes.temporary import LEASE_S, Temporaries, Temporary
+from zonegw.servers.work import Outcome, ServerError
+
+ROOT, DATA = Volume("root", 1, boot_index=0), Volume("data", 1)
+
+
+def night(day, volumes=(ROOT, DATA), **details):
+    """The backups of a recovery point, the root disk first. Each upload takes two hours."""
+    shown, clock = server(image="", **{VOLUMES: []}), SimpleNamespace(now_s=lambda: now_s)
+    now_s, backups = MONDAY_S + day * DAY_S, []
+    point = NewPoint(clock, shown, "daily", describe(shown, "demo", set()), Details(volumes=list(volumes), **details))
+    for volume in point.saved:
+        properties = point.properties(volume) | {"instance_uuid": ID}
+        place = {"point": properties["server_point"].split()[1], "disk": properties["server_disk"]}
+        backups.append(backup(id=f"{volume.id} {day}", created_us=now_s * 10**6, properties=properties, **place))
+        now_s += 7200
+    return backups
+
+
+def planned(backups, **options):
+    item = choose(Series("demo", ID, backups[::-1]), Wanted("fra", **options), bool, Outcome(ID, "", ""))
+    add_volumes(item, dict)
+    return item
+
+
+@pytest.mark.parametrize(
+    ("backups", "at_s"),
+    [(night(0) + night(1)[:1], None), (night(0) + night(1)[1:], None), (night(0) + night(1), MONDAY_S)],
+)
+def test_a_restore_takes_all_disks_from_one_night_which_its_snapshots_date(backups, at_s):
+    assert [volume.backup.id for volume in planned(backups, at_s=at_s).volumes] == ["root 0", "data 0"]
+
+
+def test_the_plan_names_the_last_backup_with_volumes_after_a_run_without_them():
+    assert f"try --at {night(0)[0].point}" in planned([*night(0), backup(1)]).outcome.notes[0]
+
+
+def test_a_shared_volume_without_a_backup_is_lost():
+    shared = Volume("shared", 1, multiattach=True, omitted="shared", saved_with="other")
+    assert planned(night(0, [ROOT, shared, Volume("scratch", 1, omitted="excluded")])).lost_volumes == [shared]
+
+
+def test_a_server_is_refused_with_an_unreadable_list_of_volumes_or_without_cinder():
+    backups = night(0)
+    offer = VolumeOffer(SimpleNamespace(has=lambda _: False), "demo")
+    assert offer.match(planned(backups).volumes, {}) == ["Cinder in this zone's service catalogue"]
+    backups[0].properties["server_more_0"] = "edited"
+    with pytest.raises(ServerError, match="was edited"):
+        planned(backups)
+
+
+def test_the_volumes_survive_details_that_are_too_large():
+    noise = os.urandom(20_000).hex()
+    root = Volume("root", 1, boot_index=0, image_metadata={"hw_firmware_type": "uefi", "noise": noise})
+    item = planned(night(0, [root, DATA], description=noise))
+    assert item.details is None
+    assert [volume.old.image_metadata for volume in item.volumes] == [{"hw_firmware_type": "uefi"}, {}]
+
+
+def test_rotation_counts_only_complete_points_and_deletes_the_others():
+    common = {"owner": "demo", "status": "active", "size": 1, "protected": False}
+    own = OwnBackups(
+        part.properties | common | {"id": part.id, "created_at": part.properties["server_described"].split()[1]}
+        for part in night(0) + night(1) + night(2)[1:] + night(3) + night(4)[:1]
+    )
+    assert own.partial() == {"data 2", "root 4"}
+    assert {*to_delete(own.rotated(Policy(2), own.points[0]))} == {"root 0", "data 0", "data 2", "root 4"}
+
+
+@pytest.mark.parametrize("omitted", ["encrypted", "excluded"])
+def test_a_server_has_no_recovery_point_without_its_boot_volume(omitted):
+    assert omitted in why_not(server(image=""), [Volume("root", 1, boot_index=0, omitted=omitted), DATA])
+    assert why_not(server(image=""), [ROOT, Volume("data", 1, omitted=omitted)]) is None
+
+
+@pytest.mark.parametrize(("level", "reason"), [(None, "upgrade it"), (5, "needs feature level 6"), (6, "None")])
+def test_volumes_need_a_gateway_that_checks_their_sizes(level, reason):
+    def ask(*_, **__):
+        if level is None:
+            raise Refused("", 404)
+        return {"level": level}
+
+    assert reason in str(why_unsupported(SimpleNamespace(ask=ask)))
+
+
+@pytest.mark.parametrize(("age_s", "is_leased"), [(LEASE_S - 1, True), (LEASE_S, False)])
+def test_another_machine_s_snapshots_are_abandoned_only_after_their_lease(age_s, is_leased):
+    with subprocess.Popen(["true"]) as ended:
+        name = f"zonegw-temporary.{ID}.{'0' * 16}.{ended.pid}.{'0' * 8}"
+    snapshot = Temporary("snapshot", name, ID, {"metadata": {"zonegw_renewed": str(MONDAY_S)}})
+    clone = Temporary("volume", name, ID, {"created_at": "2000-01-01T00:00:00.000000"})
+    assert bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).in_use([clone, snapshot])) == is_leased

@@ -14,7 +14,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from ops.bench import programs, report
-from ops.bench.dedup import debian, memory, night, rollout, run, s3, series, sweep
+from ops.bench.dedup import debian, memory, night, rollout, run, s3, series, sweep, volume
 from ops.bench.targets import Cost, Figures, Target
 from ops.measure.stream_client import MIB
 from ops.soak import images
@@ -44,6 +44,10 @@ def test_each_day_changes_one_percent_of_the_generated_image() -> None:
     blocks = range(0, 4 * MIB, 64)
     changed = sum(before[at : at + 64] != after[at : at + 64] for at in blocks)
     assert changed / len(blocks) == pytest.approx(0.01, rel=0.02)
+
+
+def test_the_generated_volume_is_90_percent_empty():
+    assert Counter(piece == bytes(MIB) for piece in volume.disk(16, 1)) == {True: 144, False: 16}
 
 
 async def test_the_relay_counts_each_request_of_a_connection_and_the_bytes_in_both_directions() -> None:

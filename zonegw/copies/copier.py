@@ -302,7 +302,7 @@ class Copier:
         await journal.discard()
 
     async def _listed(self, copy: _Copy, image: Image, far: list[Copy], pull: Pull) -> Listed | None:
-        """The image by its lists, if it need not be read: it is a further backup, it replaces no lost copy, and the
+        """The image by its lists, if it need not be read: it is a backup, it replaces no lost copy, and the
         zone that has computed its sha512 says which chunks it has."""
         own, link, sha512 = self._own, self._copying.link, _expected(image).sha512
         home = next((at for at in link.in_order(far, is_new=True)[:1] if at.zone == image["home_zone"]), None)
@@ -311,7 +311,7 @@ class Copier:
         if home is None or sha512 is None or image["checksum"] is None or "instance_uuid" not in image["properties"]:
             return None
         parents = parents_of(self._images.store.committed(), own.zone, copy.store, image)
-        if not any(map(self._ingest.trust(copy.store).covers, parents)):
+        if parents and not any(map(self._ingest.trust(copy.store).covers, parents)):
             return None
         try:
             async with asyncio.timeout(self._limits.fetch_idle_max_s):

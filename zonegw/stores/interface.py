@@ -184,6 +184,9 @@ async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:
     """The body in pieces of about `size` bytes: few calls of worker threads, bounded memory."""
     held = bytearray()
     async for piece in body:
+        if not held and len(piece) >= size:
+            yield bytes(piece)
+            continue
         held += piece
         if len(held) >= size:
             yield bytes(held)
@@ -193,10 +196,10 @@ async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:
 
 
 class Digests:
-    """Size and digests of a stream."""
+    """Size and digests of a stream. A pack or manifest has its own digests, so with such a `name` these stay empty."""
 
-    def __init__(self) -> None:
-        self.size = 0
+    def __init__(self, name: str = "") -> None:
+        self.size, self._are_needed = 0, not is_container(name)
         self._md5 = Digest("md5")
         self._sha512 = Digest("sha512")
 
@@ -204,7 +207,8 @@ class Digests:
         """The body, while its digests are computed in worker threads, because large pieces would block the loop."""
         async for piece in body:
             self.size += len(piece)
-            await digested(self._sha512.add([piece]), self._md5.add([piece]))
+            if self._are_needed:
+                await digested(self._sha512.add([piece]), self._md5.add([piece]))
             yield piece
 
     def add(self, piece: bytes) -> None:
@@ -217,4 +221,5 @@ class Digests:
         return self._md5.hexdigest()
 
     def stored(self, key: str, store: str) -> Stored:
-        return Stored(key, self.size, self.md5, self._sha512.hexdigest(), store)
+        md5, sha512 = (self.md5, self._sha512.hexdigest()) if self._are_needed else ("", "")
+        return Stored(key, self.size, md5, sha512, store)

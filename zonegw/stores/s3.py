@@ -71,7 +71,7 @@ class S3Store:
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         if size is not None and size > PART_MAX_BYTES * self._limits.s3_parts_max:
             raise self._too_large()
-        digests = Digests()
+        digests = Digests(key)
         async with aclosing(digests.passing(gather(body, PIECE_BYTES))) as passing:
             pieces = Pieces(passing, size)
             with await self._part(pieces, 0, size) as first:

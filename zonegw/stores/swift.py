@@ -94,7 +94,7 @@ class SwiftStore:
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        limits, digests = self._limits, Digests()
+        limits, digests = self._limits, Digests(key)
         segment_bytes = max(limits.swift_segment_bytes, -(-(size or 0) // limits.swift_segments_max))
         if segment_bytes > max(limits.swift_segment_bytes, SEGMENT_MAX_BYTES):
             raise self._too_large()

@@ -18,7 +18,7 @@ from ops.bench.load import Missing
 from ops.bench.targets import Cost, Figures, rounded
 from ops.measure.stream_client import MIB
 
-LOCKED_MAX, READ_TO_IMAGE_MAX = 0.12, 0.1
+LOCKED_MAX, READ_TO_IMAGE_MAX, ALL_NEW_TO_DIGESTS_MAX = 0.12, 0.1, 8
 _TITLE = "1 % changed"
 _CHANGE_BYTES = 2 * MIB // 100
 _SIXTEEN_LETTERS = b"abcdefghijklmnop" * 16
@@ -46,7 +46,9 @@ async def measure(figures: Figures, size_mib: int, turns: int, *, has_profile: b
             Cost(f"{_TITLE}: read from S3", mib(read), image, read / size, READ_TO_IMAGE_MAX),
             Cost(f"{_TITLE}: written to S3", mib(written), image, written / size),
             Cost(f"{_TITLE}: requests to S3", f"{rounded(traffic.requests.total() * GIB / size / turns)} per GiB"),
-            processor_cost("all new: processor, with the copy", [first], lambda one: one.both_s, None),
+            processor_cost(
+                "all new: processor, with the copy", [first], lambda one: one.both_s, ALL_NEW_TO_DIGESTS_MAX
+            ),
             Cost("all new: requests to S3", f"{rounded(first.traffic.requests.total() * GIB / size)} per GiB"),
         )
         if has_profile:

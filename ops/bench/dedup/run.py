@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from ops.bench.dedup import debian, memory, night, rollout, series, sweep
+from ops.bench.dedup import debian, memory, night, rollout, series, sweep, volume
 from ops.bench.targets import Figures
 
 
@@ -42,6 +42,7 @@ WORKS: dict[str, Callable[[Figures, Size], Awaitable[None]]] = {
     "compression": _compression,
     "rollout": _rollout,
     "night": lambda figures, size: night.measure(figures, size.disk_mib, size.turns),
+    "volume": lambda figures, size: volume.measure(figures, size.disk_mib),
     "sweep": lambda figures, size: sweep.measure(figures, size.backups),
     "memory": lambda figures, size: memory.measure(figures, size.large_mib, size.at_once),
 }

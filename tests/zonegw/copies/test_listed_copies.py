@@ -41,7 +41,7 @@ async def test_a_further_backup_and_its_copy_read_little_in_either_zone(zone_of,
     rng = random.Random(3)
     disk = bytearray(rng.randbytes(16 * MIB) + bytes(MIB) + b"end")
     async with zone_of("fra") as fra, zone_of("ams") as ams:
-        assert not is_listed(ams, await copied(ams, fra, bytes(disk)))
+        assert is_listed(ams, await copied(ams, fra, bytes(disk)))
         for at in range(0, 16 * MIB, 2 * MIB):
             disk[at + 5000 : at + 9000] = rng.randbytes(4000)
         disk += 3 * rng.randbytes(100_000)
@@ -91,9 +91,9 @@ async def test_the_scrub_finds_a_copy_whose_home_zone_has_named_a_wrong_sha512(z
         assert await ams.data(good) == day(1)
 
 
-@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize(("is_deleted", "properties"), [(False, {}), (True, {}), (False, {"instance_uuid": "server"})])
 async def test_a_first_copy_has_a_small_journal_and_resumes_from_its_checkpoint(
-    zone_of, tmp_path, monkeypatch, is_deleted
+    zone_of, tmp_path, monkeypatch, is_deleted, properties
 ):
     monkeypatch.setattr(writer, "CHECKPOINT_BYTES", MIB)
     monkeypatch.setattr(writer, "PACK_BYTES", MIB // 4)
@@ -101,7 +101,7 @@ async def test_a_first_copy_has_a_small_journal_and_resumes_from_its_checkpoint(
     data = NOISE + random.Random(4).randbytes(16 * MIB - len(NOISE))
     async with zone_of("fra") as fra:
         async with zone_of("ams") as ams:
-            image, gate = await known_to(ams, fra, data), Gate(ams, 12 * MIB)
+            image, gate = await known_to(ams, fra, data, **properties), Gate(ams, 12 * MIB)
             assert await start(ams, image, COPY) == 202
             await gate.is_reached.wait()
         assert sum(file.stat().st_size for file in tmp_path.glob("ams/data/copies/*")) < 2.5 * MIB

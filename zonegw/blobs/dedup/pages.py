@@ -10,7 +10,7 @@ PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
 
 
 class Pages:
-    """Takes the chunks of an image in their order. Call its methods `on_disk`."""
+    """Takes the chunks of an image in their order. The pages stay in memory until `draft.flush`."""
 
     def __init__(self, draft: Draft) -> None:
         self.draft = draft

@@ -7,13 +7,13 @@ from concurrent.futures import Future
 from contextlib import aclosing, closing
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
-from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Damaged, Entry, compress
+from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Chunk, Damaged, Entry, compress
 from zonegw.blobs.dedup.known import Known, Relatives, known_from
 from zonegw.blobs.dedup.layout import Description, Span
 from zonegw.blobs.dedup.matching import Bytes, Entries, Part, size_of
@@ -34,6 +34,8 @@ PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
 CHECKPOINT_BYTES = 128 << 20
 # What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
 _PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 4 << 20
+# It is never written, so it takes no memory.
+_EMPTY = bytes(2 * _BATCH_MAX_BYTES)
 
 
 class Written(NamedTuple):
@@ -97,6 +99,16 @@ async def write(
             await writer.close()
 
 
+def _zeros(size: int) -> bytes:
+    return cast("bytes", memoryview(_EMPTY)[:size])
+
+
+async def _sharing_zeros(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Replace empty pieces by views of one buffer, which stays in the CPU's cache until the digests read it."""
+    async for piece in body:
+        yield _zeros(len(piece)) if _EMPTY.startswith(piece) else piece
+
+
 class _Writer:
     def __init__(
         self, pack_store: PackStore, directory: Path, description: Description, known: Known, options: Options
@@ -117,11 +129,16 @@ class _Writer:
     async def write(self, body: AsyncIterator[bytes]) -> Written:
         md5, sha512 = Digest("md5"), Digest("sha512")
         digesting: deque[tuple[Future[None], Future[None]]] = deque()
-        async for batch in batches(body, self._batch_bytes):
+        async for batch in batches(_sharing_zeros(body), self._batch_bytes):
             size = sum(map(len, batch))
-            digesting.append((sha512.add(batch), md5.add(batch)))
+            is_empty = size <= len(_EMPTY) and all(getattr(piece, "obj", None) is _EMPTY for piece in batch)
+            pieces = [_zeros(size)] if is_empty else batch
+            digesting.append((sha512.add(pieces), md5.add(pieces)))
             await self._known.advance(size)
-            await self._take(batch)
+            if is_empty and _EMPTY.startswith(self._tail):
+                self._take_zeros(size)
+            else:
+                await self._take(pieces)
             while len(digesting) > _PENDING_BYTES // self._pack_store.writers // max(size, self._batch_bytes()):
                 await digested(*digesting.popleft())
         await self._take([])
@@ -140,6 +157,12 @@ class _Writer:
             parts = await self._known.settle(parts, partial(Bytes, data, is_last=not batch))
             await on_disk(self._consume, data, parts)
         await self._send_full()
+
+    def _take_zeros(self, size: int) -> None:
+        """Leaves the same tail as cutting would, so the next chunks don't depend on how the data arrive."""
+        size += len(self._tail)
+        self._tail = bytes(size % CHUNK_MAX_BYTES)
+        self._pages.add_hole(size - len(self._tail))
 
     def _match(self, batch: list[bytes]) -> tuple[bytes, list[Part]] | None:
         """Append the batch; or return its data and parts, if these must be settled first."""

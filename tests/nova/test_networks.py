@@ -3,17 +3,19 @@
 import base64
 import json
 import random
+import shutil
 import subprocess
+import sys
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_network
 
 import pytest
 
+from chaos.checkout import ROOT
 from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
-from ops.soak import releases
 from tests.harness.seeds import SEED
 from tests.nova.conftest import MARKS
 from tests.nova.operators import act, delete, edit, settled, watched
@@ -276,14 +278,17 @@ def test_of_two_restores_at_once_one_waits_and_then_finds_the_servers(cloud):
     assert_restored_once(home, other)
 
 
+@pytest.mark.needs("git")
 def test_a_backup_by_release_0_3_0_is_restored_with_a_note_of_what_it_lacks(cloud, tmp_path):
     home, other = tenants(cloud)
     for user in (other, home):
         network, group = user.network("app", "10.1.0.0/24"), user.group("web", 443)
     home.build("old", network, security_groups=[{"name": group}])
     arguments = home.operator.server_command(f"backup --project {home.project}")[3:]
-    command = releases.earlier(tmp_path, "3c86735").command("zonegw", *arguments)
-    subprocess.run(command, env=machine.variables() | home.operator.variables(), check=True)
+    subprocess.run(["git", "archive", "-o", tmp_path / "old.zip", "3c86735", "raftreg", "zonegw"], cwd=ROOT, check=True)
+    shutil.unpack_archive(tmp_path / "old.zip", tmp_path)
+    env = machine.variables() | home.operator.variables()
+    subprocess.run([sys.executable, "-m", "zonegw.cli.main", *arguments], cwd=tmp_path, env=env, check=True)
     until(
         "the copy",
         lambda: any(

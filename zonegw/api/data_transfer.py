@@ -109,10 +109,10 @@ async def exhaust(request: web.Request, limits: Limits) -> None:
 
 async def _next_piece(request: web.Request) -> bytes:
     """Empty at the end. A body is taken as the socket gave it, without a copy, unless its chunks are small."""
-    if request.content_length is None:
-        piece = (await request.content.readchunk())[0]
-        return piece if len(piece) >= _WHOLE_PIECE_MIN_BYTES else piece + await request.content.read(PIECE_BYTES)
-    return (await request.content.readchunk())[0]
+    piece, ends_chunk = await request.content.readchunk()
+    if ends_chunk and len(piece) < _WHOLE_PIECE_MIN_BYTES:
+        return piece + await request.content.read(PIECE_BYTES)
+    return piece
 
 
 def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:

@@ -117,10 +117,10 @@ async def cut(body: AsyncIterator[bytes]) -> AsyncGenerator[list[Chunk]]:
         yield chunks
 
 
-def compress(data: bytes | memoryview) -> bytes:
+def compress(data: bytes | memoryview) -> bytes | memoryview:
     """The payload of a chunk: a zstd frame if that is shorter, else the data."""
     frame = _tools.compressor.compress(data)
-    return frame if len(frame) < len(data) else bytes(data)
+    return frame if len(frame) < len(data) else data
 
 
 def expand(digest: bytes, size: int, payload: bytes) -> bytes:

@@ -5,6 +5,7 @@ import os
 import shutil
 import sqlite3
 import tempfile
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -66,22 +67,26 @@ class Draft:
         self.slots = self.size = 0
         self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=str(directory))  # noqa: SIM115
         self._rows = bytearray()
-        self._payloads: list[bytes] = []
+        self._payloads: list[bytes | memoryview] = []
+        # What follows the file's content.
+        self._held: deque[bytes] = deque()
         self._digest = blake3()
 
-    def add(self, digest: bytes, size: int, payload: bytes) -> None:
+    def add(self, digest: bytes, size: int, payload: bytes | memoryview) -> None:
         """Fill the next slot. Its payload is in memory until `flush`."""
         self._payloads.append(payload)
         self._rows += layout.ROW.pack(digest, size, len(payload))
         self.slots += 1
         self.size += len(payload)
 
-    def flush(self) -> None:
+    def flush(self, *, in_memory: bool = False) -> None:
         """Call it `on_disk`."""
         if payloads := b"".join(self._payloads):
-            self._file.write(payloads)
+            self._held.append(payloads)
             self._digest.update(payloads)
         self._payloads.clear()
+        while self._held and not in_memory:
+            self._file.write(self._held.popleft())
 
     def last_rows(self, count: int) -> bytes:
         return bytes(self._rows[len(self._rows) - count * layout.ROW.size :])
@@ -100,15 +105,19 @@ class Draft:
         return self.size
 
     def _complete(self, description: layout.Description) -> None:
-        self.flush()
+        self.flush(in_memory=(in_memory := bool(self._held)))
         description.payloads_blake3 = self._digest.hexdigest()
-        self.size += self._file.write(layout.tail_of(description, bytes(self._rows)))
+        self._held.append(tail := layout.tail_of(description, bytes(self._rows)))
+        self.size += len(tail)
+        self.flush(in_memory=in_memory)
         self._rows.clear()
         self._file.seek(0)
 
     async def _body(self) -> AsyncIterator[bytes]:
-        for _ in range(0, self.size, _PIECE_BYTES):
+        for _ in range(0, self.size - sum(map(len, self._held)), _PIECE_BYTES):
             yield await on_disk(self._file.read, _PIECE_BYTES)
+        while self._held:
+            yield self._held.popleft()
 
     def close(self) -> None:
         with suppress(OSError):  # of writing what is no longer needed

@@ -34,6 +34,8 @@ PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
 CHECKPOINT_BYTES = 128 << 20
 # What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
 _PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 4 << 20
+# So many uploads of a store keep their two packs in memory. With more, all use temporary files.
+_IN_MEMORY_WRITERS_MAX = 2
 # It is never written, so it takes no memory.
 _EMPTY = bytes(2 * _BATCH_MAX_BYTES)
 
@@ -201,28 +203,27 @@ class _Writer:
             if isinstance(part, Chunk) and part.digest != ZEROS and first.setdefault(part.digest, number) == number:
                 wanted.append((wanted.pop()[0] if wanted and wanted[-1][1] == offset else offset, offset + part.size))
             offset += size_of(part)
-        held, done, new = bytearray(), 0, dict[bytes, Span]()
+        done, new = 0, dict[bytes, Span]()
         async with aclosing(image.read(wanted)) as body:
             async for batch in batches(body, self._batch_bytes):
-                held += b"".join(batch)
-                done = await on_disk(self._append_received, parts, done, first, held, new)
+                done = await on_disk(self._append_received, parts, done, first, batch, new)
                 await self._send_full()
-        await on_disk(self._append_received, parts, done, first, held, new)
+        await on_disk(self._append_received, parts, done, first, list[bytes](), new)
 
     def _append_received(
-        self, parts: list[Part], done: int, first: dict[bytes, int], held: bytearray, new: dict[bytes, Span]
+        self, parts: list[Part], done: int, first: dict[bytes, int], batch: list[bytes], new: dict[bytes, Span]
     ) -> int:
-        """Append the parts after those that are `done`, as far as the data are `held`; returns how many are done."""
-        ready: list[Part] = []
+        """Append the parts after those that are `done`, as far as their data have come; returns how many are done."""
+        ready, held = list[Part](), memoryview(b"".join([self._tail, *batch]))
         for number in range(done, len(parts)):
             if isinstance(part := parts[number], Chunk) and first.get(part.digest) == number:
                 if len(held) < part.size:
                     break
-                part = part._replace(data=memoryview(held[: part.size]))
-                del held[: part.size]
+                part, held = Chunk(part.digest, part.size, held[: part.size]), held[part.size :]
                 if blake3(part.data).digest() != part.digest:
                     raise NotAsListed("a received chunk has another digest than listed")
             ready.append(part)
+        self._tail = bytes(held)
         self._append(ready, new)
         return done + len(ready)
 
@@ -252,7 +253,7 @@ class _Writer:
         self._pages.draft.flush()
         for pack in self._packs:
             if added := pack.slots - before.get(pack.id, 0):
-                pack.flush()
+                pack.flush(in_memory=self._pack_store.writers <= _IN_MEMORY_WRITERS_MAX)
                 self._known.add(pack.id, pack.slots - added, pack.last_rows(added))
 
     def _pack_bytes(self) -> int:

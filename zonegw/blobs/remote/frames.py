@@ -72,7 +72,7 @@ async def _signs_of_life(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator
                 raise _invalid("it is too large")
             if len(held) < end:
                 break
-            yield unpack(bytes(held[:end]), decompressor)
+            yield unpack(bytes(memoryview(held)[:end]), decompressor)
             del held[:end]
     if held:
         raise _invalid("it is incomplete")

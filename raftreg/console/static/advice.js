@@ -40,8 +40,8 @@ const ADVICE = {
   volumes: [
     "A server's data are in volumes",
     "runbooks.md#serversatrisk",
-    "It boots from a volume, or has volumes attached. No rule protects the volumes: back them up with Cinder.",
-    "`raftreg server list --state volumes` lists these servers. Their copies, if any, hold only the root disk.",
+    "No backup holds one of its volumes. Run `zonegw server backup --volumes`; back up encrypted volumes with Cinder.",
+    "`raftreg server list --state volumes` lists these servers.",
     EXCLUDE,
   ],
   vtpm: [

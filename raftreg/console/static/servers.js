@@ -17,7 +17,7 @@ const STATES = {
   backup_failed: ["warn", "at risk: the last run made no backup"],
   no_rule: ["warn", "at risk: no rule covers the newest backup"],
   owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
-  volumes: ["warn", "at risk: the data are in volumes, which are not copied"],
+  volumes: ["warn", "at risk: the data are in volumes that no backup holds"],
   vtpm: ["warn", "at risk: no backup holds the vTPM state"],
   behind: ["lead", "behind: the newest backup has no copy yet"],
   safe: ["good"],

@@ -63,19 +63,22 @@ class Timing:
     """Clocks of the consensus. Heartbeats are much shorter than election timeouts, and these than client deadlines."""
 
     raft_min_timeout_s: Amount = 0.3
-    """Shortest election timeout; each election draws a new one. Below 0.3, a busy machine looks like a dead leader."""
+    """Shortest election timeout; each election picks its timeout at random. Below 0.3, a busy machine looks like a dead
+    leader."""
     raft_max_timeout_s: Amount = 0.6
     """Longest election timeout. The spread makes it unlikely that two peers become candidates at the same moment."""
     heartbeat_s: Amount = 0.05
     """Interval of the leader's heartbeats. Six may get lost before a follower becomes a candidate."""
     leader_fallback_s: Amount = 0.6
-    """A leader that hears from no majority for this time steps down, so that its clients look for another one."""
+    """A leader that hears from no majority for this time steps down, so that its clients look for another leader."""
     tick_s: Amount = 0.01
     """Longest time between two iterations of the Raft loop. A peer without work waits for the next heartbeat."""
     turn_max_s: Amount = 10.0
-    """A loop iteration, with its fsync, that takes longer ends the process: a peer with such a disk must not lead."""
+    """Longest time for one loop iteration, including its fsync. Beyond it the process exits, since a peer with so slow
+    a disk must not lead."""
     link_silence_s: Amount = 0.6
-    """A link without traffic for this time is closed and dialled again. Twice the shortest election timeout."""
+    """A link without traffic for this time is closed and dialled again. The default is twice the shortest election
+    timeout."""
     link_ping_s: Amount = 0.15
     """Interval of pings on an idle link. Four may get lost."""
     transfer_max_s: Amount = 2.0
@@ -86,7 +89,8 @@ class Timing:
     """Pause between two steps of the scrub. With 200 rows in a step it takes about 1 % of a core, and five hours for a
     million images of 16 rows each."""
     scrub_pass_s: Amount = 3600.0
-    """Shortest time from the start of one scrub to the next. A small database is read in seconds, but decays slowly."""
+    """Shortest time from the start of one scrub to the next. A small database is read in seconds, and needs no constant
+    checking."""
 
     def __post_init__(self) -> None:
         require(
@@ -105,32 +109,32 @@ class Limits(ListenerLimits):
 
     # Proposals. Two entries of at most 1 MiB under way keep a link with a long round trip busy, and memory bounded.
     propose_queue_max: Count = 8192
-    """Commands that wait for a place in an entry. One client gets about half."""
+    """Commands that may wait to be put into a log entry. One client can use about half of this queue."""
     entry_bytes_max: Count = 1 * MIB
     """Size of one log entry."""
     entry_commands_max: Count = 1024
-    """Commands in one log entry, with each operation of a batch and each confirmed deletion. With the largest images
-    they take some seconds to apply."""
+    """Commands in one log entry, counting each operation of a batch and each confirmed deletion. With the largest
+    images they take some seconds to apply."""
     inflight_entries_max: Count = 2
     """Entries that are proposed and not yet committed."""
     leader_wait_s: Amount = 0.8
-    """How long a request without a leader waits for the next one. Longer than an election, refused within a second.
-    While a majority of the voters is linked, it waits for `timing.transfer_max_s` more."""
+    """How long a request waits for a leader to be elected. The default is longer than an election, but still refuses
+    within a second. While a majority of the voters is connected, the request waits for `timing.transfer_max_s` more."""
     successor_wait_s: Amount = 0.2
     """How long commands in a former leader's queue wait to learn the new leader."""
     transfer_lag_entries_max: Count = 8
     """A leadership transfer holds back new commands once the successor lacks no more entries than this: it gets them in
     a round trip or two."""
     propose_deadline_s: Amount = 10.0
-    """Deadline of a write for which the client names none."""
+    """Deadline of a write if the client sets none."""
     propose_deadline_max_s: Amount = 60.0
-    """Longest deadline that a client may name."""
+    """Longest deadline that a client may set."""
 
     # Log.
     log_keep_entries: Count = 20_000
-    """Entries kept before the snapshot, so that a peer that was away for a short time needs no snapshot."""
+    """Entries kept before the snapshot, so that a peer that was unreachable for a short time needs no snapshot."""
     log_keep_bytes: Count = 64 * MIB
-    """Bytes of log kept before the snapshot, for the same reason. The log has up to twice both amounts."""
+    """Bytes of log kept before the snapshot, as with `log_keep_entries`. The log can grow to twice these amounts."""
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
     (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB. At least three times
@@ -138,33 +142,36 @@ class Limits(ListenerLimits):
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB
-    """Size above which the registry refuses writes that add data. Unless set, a third of the disk if that is more."""
+    """Size above which the registry refuses writes that add data. If unset, it is the default or 33 % of the disk,
+    whichever is larger."""
     map_size_bytes: Count = 64 * GIB
     """Size of the LMDB map. It is sparse and far above the soft limit, since a map that is full during apply stops the
-    peer. Unless set, the size of the disk or twice the soft limit, if that is more."""
+    peer. If unset, it is the largest of the default, the size of the disk, and twice the soft limit."""
     disk_reserve_bytes: Count = 256 * MIB
     """Free disk space below which the registry refuses writes that add data. Deletes, compaction and entries under way
     still fit."""
 
     # Snapshots.
     snapshot_chunk_bytes: Count = 256 * KIB
-    """Size of one chunk. It must pass a slow link well within an election timeout."""
+    """Size of one snapshot chunk. It must pass a slow link well within an election timeout."""
     snapshot_reader_max_s: Amount = 300.0
-    """Longest read transaction for a copy of the state; it pins all pages that are freed meanwhile. 8 GiB in this time
-    are 28 MiB/s, a quarter of what an SSD does beside its other work. Unless set, it grows with the soft limit."""
+    """Longest read transaction for a copy of the state; it pins all pages that are freed meanwhile. Copying 8 GiB in
+    the default time needs 28 MiB/s, 25 % of what an SSD does beside its other work. Unless set, it grows with the soft
+    limit."""
     snapshot_retry_s: Amount = 60.0
-    """Pause after a failed copy (damaged, too slow), so that pages are pinned half of the time at most."""
+    """Pause after a failed snapshot (corrupt or too slow), so that pages are pinned half of the time at most."""
     snapshot_resume_s: Amount = 60.0
-    """How long a peer whose link broke may come back and receive the rest of a snapshot."""
+    """How long a peer whose link broke can still resume the transfer of a snapshot."""
     snapshot_commit_bytes: Count = 8 * MIB
-    """What a peer writes of a received snapshot in one transaction: one fsync for many chunks, about 0.1 s."""
+    """Bytes of a received snapshot that a peer writes in one transaction: one fsync for many chunks, about 0.1 s."""
     snapshot_send_buffer_max_bytes: Count = 1 * MIB
-    """Chunks that wait in a link: enough to keep it busy, few enough that heartbeats are not delayed."""
+    """Bytes of snapshot chunks that are buffered for a link: enough to keep it busy, few enough that heartbeats are not
+    delayed."""
     reclaim_rows_max: Count = 4_000
     """Rows of an abandoned state that are deleted in one loop iteration (5 to 10 ms). 12 million rows take half a
     minute."""
     reclaim_whole_rows_max: Count = 2_000_000
-    """Remaining rows that are deleted at once (0.1 s; 200,000 images)."""
+    """An abandoned state with at most this many rows left is deleted at once (0.1 s; 200,000 images)."""
 
     # Scheduled backups.
     backup_retry_s: Amount = 600.0
@@ -174,7 +181,7 @@ class Limits(ListenerLimits):
     digest_every_entries: Count = 256
     """How often each peer records the digest of its state; takes a few microseconds."""
     digests_kept_max: Count = 64
-    """Recorded digests, so that a peer that is some seconds ahead still has the one that is compared."""
+    """Digests that are kept, so that a peer that is some seconds ahead still has the one that is compared."""
     scrub_step_rows: Count = 200
     """Rows that one step of the scrub reads: a few milliseconds."""
     scrub_step_bytes: Count = 256 * KIB
@@ -197,7 +204,7 @@ class Limits(ListenerLimits):
     observers_max: Count = 16
     """Observers of one voter. Each costs a link, and the leader sends it the whole log."""
     observers_bytes_per_s_max: Count = 64 * MIB
-    """Bandwidth to all observers together: about a tenth of a core for encryption. Observers report their lag."""
+    """Bandwidth to all observers together: about 10 % of a core for encryption. Observers report their lag."""
 
     # HTTP API. A waiting request takes a few KiB.
     body_bytes_max: Count = 1 * MIB
@@ -223,7 +230,7 @@ class Limits(ListenerLimits):
     page_rows_max: Count = 1000
     """Rows of one page that a client may ask for."""
     page_rows_default: Count = 100
-    """Rows of one page when the client names no number."""
+    """Rows of one page when the client sets no limit."""
     page_bytes_max: Count = 1 * MIB
     """Size of one page, whatever its rows hold."""
     id_count_max: Count = 65_536
@@ -236,7 +243,7 @@ class Limits(ListenerLimits):
     ] = 24.0  # fmt: skip
     """Age at which an idempotency key that carries its time is refused, so that it is never applied twice."""
     forward_grace_s: Amount = 0.5
-    """What a follower waits for the leader's response beyond the deadline that it forwarded."""
+    """How long a follower waits for the leader's response beyond the deadline that it forwarded."""
     forward_connections_max: Count = 256
     """Connections of a follower to the leader."""
     forward_connect_s: Amount = 0.4
@@ -252,7 +259,7 @@ class Limits(ListenerLimits):
 
     # Changefeed.
     feed_consumers_max: Count = 8192
-    """Consumers of one peer: all of 5,000 zones, if only one follower is left."""
+    """Changefeed consumers of one peer. The default allows 5,000 zones on a single follower."""
     feed_buffer_max_bytes: Count = 1 * MIB
     """Bytes that wait in a consumer's socket."""
     feed_stall_max_s: Amount = 10.0
@@ -264,33 +271,35 @@ class Limits(ListenerLimits):
     feed_encoded_max_bytes: Count = 16 * MIB
     """Encoded changes kept for consumers without lag (a few KiB each, per encoding)."""
     feed_writes_per_s_max: Count = 1500
-    """Writes to consumers, which take 40 µs each. Changes are sent together, and delayed by up to a third of a second
-    for each 500 consumers."""
+    """Socket writes per second to changefeed consumers, which take 40 µs each. Changes are sent together, and delayed
+    by up to 0.33 s for each 500 consumers."""
     feed_filter_values_max: Count = 128
-    """Kinds, tenants and visibilities, of each, in a consumer's filter. So many tenants fit in a request line."""
+    """Values in each part of a consumer's filter: kinds, tenants and visibilities. This many tenants fit in a request
+    line."""
     feed_heartbeat_s: Amount = 0.5
-    """Interval of heartbeats on a feed whose consumer names none."""
+    """Interval of heartbeats on the changefeed, unless the consumer sets its own."""
     feed_heartbeat_max_s: Amount = 1.0
     """Longest interval that a consumer may ask for."""
 
     # Changes kept for consumers that were away; about 1 KiB each.
     changes_keep_rows: Count = 200_000
-    """Changes kept. A consumer that lags further must resync."""
+    """Changes kept in the changefeed. A consumer that lags further must resync."""
     changes_keep_s: Amount = 30 * 24 * 3600.0
     """Age up to which changes are kept."""
     changes_keep_full_rows: Count = 1_000
     """Changes kept while the database is full."""
     compact_rows_max: Count = 1_000
-    """Changes deleted by one command, which keeps their acts: about 25 milliseconds. The state allows no more."""
+    """Changes that one compaction command deletes and records in the images' histories: about 25 milliseconds. The
+    state machine allows no more."""
     bootstrap_max_s: Amount = 600.0
     """Changes younger than this are kept, so that a bootstrap of that length finds all changes since its start.
     Unless set, it grows with the soft limit."""
     history_keep_s: Amount = 400 * 24 * 3600.0
-    """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. That
-    of the leader counts."""
+    """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. The
+    leader's value applies."""
     archive_after_s: Amount = 2 * 24 * 3600.0
     """Time from the last zone's confirmation of a delete until tombstone and history move from the database to archive
-    files, if the delete has also left the changefeed (`changes_keep_rows`). That of the leader counts."""
+    files, if the delete has also left the changefeed (`changes_keep_rows`). The leader's value applies."""
 
     # Zones.
     zone_lease_s: Amount = 15.0
@@ -347,7 +356,7 @@ class BackupSchedule:
     """Backups that a running peer makes by itself."""
 
     directory: OptionalFile = None
-    """Where the files go."""
+    """Directory for the backup files."""
     every_s: Annotated[
         float, Parsed(_period), Meta(description=f"0 (no backups) or a number of at least {BACKUP_EVERY_MIN_S:g}")
     ] = 0.0
@@ -355,11 +364,11 @@ class BackupSchedule:
     keep: Annotated[
         int, Meta(ge=1, le=BACKUPS_KEPT_MAX, description=f"a whole number from 1 to {BACKUPS_KEPT_MAX}")
     ] = 7
-    """Newest files that are kept."""
+    """Number of newest backups to keep."""
     keep_daily: Annotated[
         int, Meta(ge=0, le=BACKUPS_KEPT_MAX, description=f"a whole number from 0 (none) to {BACKUPS_KEPT_MAX}")
     ] = 7
-    """Days, in UTC, of which the newest file is kept. Days without a backup don't count."""
+    """Number of days (UTC) for which the day's newest backup is kept. Days without a backup don't count."""
 
     def __post_init__(self) -> None:
         has_directory = self.every_s == 0 or self.directory is not None
@@ -391,28 +400,29 @@ class PeerConfig:
     api_tls: Annotated[bool, Key("api.tls")] = True
     """Whether the API uses TLS. `false` needs a loopback address."""
     api_peers: Annotated[dict[str, Text], Key("api.peers")]
-    """API URLs of the voters by name. A follower forwards writes to the leader's; an observer sends clients there."""
+    """API URLs of the voters by name. A follower forwards writes to the leader's URL; an observer sends clients
+    there."""
     monitoring_listen: Annotated[Address, Key("monitoring.listen")] = ""
-    """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a certificate. Let only monitoring
-    reach it."""
+    """Address at which /metrics, /livez and /readyz are served in plain HTTP and without a certificate. Let only
+    monitoring reach it."""
     tls: TlsFiles
     """Certificate of this peer."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds of queues, sizes and times."""
+    """Limits of queues and sizes, and timeouts."""
     timing: Timing = field(default_factory=Timing)
-    """Clocks of the consensus."""
+    """Raft timeouts and intervals."""
     observer: bool = False
     """Whether this peer is an observer."""
     declared: bool = False
-    """Whether this voter makes its store by itself when `data_dir` is empty: it then founds the cluster with the
-    others in `raft.peers`, or catches up from them. Otherwise it refuses to start."""
+    """Use static membership. With an empty `data_dir`, this voter then bootstraps the cluster with the others in
+    `raft.peers`, or catches up from them. Without static membership, it refuses to start with an empty `data_dir`."""
     bootstrap: bool = True
-    """Whether declared voters that are all empty bootstrap a new cluster. With `false` they wait until the first by
-    name has a file `bootstrap` in its `data_dir`, which it then deletes."""
+    """With static membership: whether the voters bootstrap a new cluster if all their disks are empty. With `false`
+    they wait until the first by name has a file `bootstrap` in its `data_dir`, which it then deletes."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)
-    """The log."""
+    """Logging."""
     from_disk: dict[str, Any] | None = field(default=None, compare=False, repr=False, metadata=NO_KEY)
     """The limits that `load` took from the size of the disk, since the file lacks them."""
 

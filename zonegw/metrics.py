@@ -12,29 +12,29 @@ from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry
 from zonegw import aliases
 
 _GAUGES = {
-    "online": "1 in the state online",
-    "staleness_seconds": "Age of the catalogue; NaN until the registry has answered",
+    "online": "1 while the gateway's state is online",
+    "staleness_seconds": "Age of the catalogue; NaN until the registry has responded",
     "queue_depth": "Pending writes",
     "queue_depth_limit": "Pending writes beyond which writes are refused (limits.queue_depth_max)",
     "queue_oldest_seconds": "Age of the oldest pending write",
     "parked": "Parked writes",
     "quarantined": "Records that could not be processed and are set aside",
     "public_images_held": "Public images that boot in this zone during a partition",
-    "public_images_lacking": "Public images that don't, without hidden and superseded builds",
+    "public_images_lacking": "Public images that can't boot during a partition, except hidden and superseded builds",
     "images_lacking_data": "Images whose data are missing in this zone",
     "tasks_failed": "Background tasks that failed and are started again",
-    "ids_on_hand": "Image numbers on hand",
-    "ids_low": "1 while few image numbers are on hand for the rate at which they are used",
+    "ids_on_hand": "Unused image numbers in this gateway's ID blocks",
+    "ids_low": "1 while few image numbers are left for the rate at which they are used",
     "runway_seconds": "How long the image numbers last at the current rate; NaN when none was taken",
     "feed_revision": "Revision that the catalogue has reached",
     "catalogue_images": "Images in the catalogue",
-    "storage_full": "1 while writes that add data or metadata are refused for lack of room",
-    "full_in_seconds": "Forecast of when a disk, the metadata store or a data store in files is full; NaN: none",
+    "storage_full": "1 while writes that add data or metadata are refused for lack of space",
+    "full_in_seconds": "Forecast of when a disk, the metadata store or a filesystem data store is full; NaN: none",
     "disk_free_bytes": "Free bytes on the disk of the metadata store",
     "disk_reserve_bytes": "Free bytes of a disk below which writes are refused",
     "store_used_bytes": "Used bytes of the metadata store",
     "store_soft_limit_bytes": "Used bytes of the metadata store beyond which writes are refused",
-    "cache_used_bytes": "Bytes of other zones' image data",
+    "cache_used_bytes": "Bytes of other zones' image data in the cache",
     "cache_pinned_bytes": "Size of all pinned images, including those that are not fetched yet",
     "staged_images": "Images with staged data that wait for their import",
     "deposits": "Remote uploads that no image owns yet",
@@ -45,30 +45,30 @@ _GAUGES = {
     "copied_link_bytes": "Bytes on the link for the images that this zone has copied",
     "deletions_to_confirm": "Deletions that are still to be confirmed to the registry",
     "deleted_images_kept": "Deleted images in the trash",
-    "deleted_data_held_bytes": "Data of deleted images that a cut-off zone keeps until it reaches the registry",
-    "data_removals_refused": "Pieces of garbage that their data store has failed to delete",
+    "deleted_data_held_bytes": "Data of deleted images that a partitioned zone retains until it reaches the registry",
+    "data_removals_refused": "Objects that garbage collection has failed to delete",
     "dedup_images": "Deduplicated copies of images in this zone",
     "dedup_uploaded_bytes": "Size of the deduplicated images of this zone",
     "dedup_stored_bytes": "Size of one copy of this zone's packs and manifests",
-    "dedup_sweeps_due": "Deduplicating stores in which this gateway has yet to free space or examine damage",
-    "data_damaged": "Damaged copies of image data that are withheld and not replaced yet",
-    "data_damage_found": "Damaged copies of image data that this process has found",
+    "dedup_sweeps_due": "Deduplicating stores in which this gateway has yet to collect garbage or examine corruption",
+    "data_damaged": "Copies of image data that are marked corrupt and not repaired yet",
+    "data_damage_found": "Corrupt copies of image data that this process has found",
     "data_checked_bytes": "Bytes of image data that this process has compared with their sha512",
     "data_scrub_age_seconds": "Time since the end of the last scrub of image data; NaN before the first",
     "data_scrub_needed_bytes_per_second": "Throughput that this gateway's scrub needs to read all data in its period",
     "data_scrub_bytes_per_second": "The scrub's configured throughput, or the average of a pass that is slower",
     "notifications_waiting": "Notifications that the broker has yet to confirm",
-    "notifications_oldest_seconds": "Age of the oldest of them",
-    "notifications_dropped_total": "Notifications of this zone for which there was no room",
+    "notifications_oldest_seconds": "Age of the oldest notification that the broker has yet to confirm",
+    "notifications_dropped_total": "Notifications of this zone for which there was no space",
     # Only in a group.
     "group_leads": "1 while this gateway leads its group",
     "group_has_leader": "1 while this peer knows a leader of its group",
-    "group_recovering": "1 while this peer has no vote because its disk is new or old",
+    "group_recovering": "1 while this peer has no vote because its disk is new or was rolled back",
     "group_term": "Raft term of the group",
     "group_applied_index": "Index of the group's log that this peer has applied",
     "group_voters": "Gateways and witnesses that vote",
     "group_voters_connected": "Voters that this peer is connected with, itself included",
-    "group_stalled_seconds_total": "Time by which this peer was too busy for its heartbeats",
+    "group_stalled_seconds_total": "Total delay of this peer's heartbeats because it was too busy",
     "group_digest_mismatches_total": "Comparisons in which the databases of the peers differed",
     "group_digest_compared_age_seconds": "Time since this peer's database last matched a majority; NaN: not yet",
     "group_scrub_pass_age_seconds": "Time since all rows of this peer's database were last verified; NaN: not yet",
@@ -77,11 +77,11 @@ _GAUGES = {
 # With their label.
 _LABELLED = {
     "state": ("state", "1 for the state of this gateway, 0 for the others"),
-    "error": ("part", "1 for each part that has an error in the status"),
+    "error": ("part", "1 for each component that has an error in the status"),
     "space_kept": ("store", "1 for each data store in which deleted data still take space; the status says why"),
-    "data_used_bytes": ("store", "Bytes of image data in a data store in files"),
-    "data_limit_bytes": ("store", "Bytes in that data store beyond which uploads are refused"),
-    "data_free_bytes": ("store", "Free bytes on the disk of that data store"),
+    "data_used_bytes": ("store", "Bytes of image data in a filesystem data store"),
+    "data_limit_bytes": ("store", "Bytes in a filesystem data store beyond which uploads are refused"),
+    "data_free_bytes": ("store", "Free bytes on the disk of a filesystem data store"),
     "group_peer_connected": ("peer", "1 while the link to this voter of the group is open"),
 }
 TRANSFERS = frozenset({
@@ -138,10 +138,10 @@ class GatewayMetrics(PeerMetrics):
             buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1),
         )  # fmt: skip
         self.cached_identities = Counter(
-            "zonegw_cached_identities", "Requests with a token that Keystone confirmed before it went away",
+            "zonegw_cached_identities", "Requests accepted with a cached token during a Keystone outage",
             registry=own,
         )  # fmt: skip
-        self.drained = Counter("zonegw_drained", "Pending writes by the registry's verdict", ["verdict"], registry=own)
+        self.drained = Counter("zonegw_drained", "Writes sent to the registry, by result", ["verdict"], registry=own)
         self._fetches = Counter("zonegw_fetches", "Fetches of other zones' data by outcome", ["outcome"], registry=own)
         self._fetch_failures = Counter(
             "zonegw_fetch_failures", "Failed fetches by the zone that was asked first", ["from_zone"], registry=own
@@ -155,7 +155,7 @@ class GatewayMetrics(PeerMetrics):
             registry=own,
         )  # fmt: skip
         self._reoffers_missing = Counter(
-            "zonegw_reoffers_missing", "At most so many operations a new epoch lacked that were no longer retained",
+            "zonegw_reoffers_missing", "Upper bound on writes lost in a registry restore and no longer retained here",
             registry=own,
         )  # fmt: skip
         # The first increase of a series that did not exist before can't be seen.

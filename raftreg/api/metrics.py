@@ -76,7 +76,7 @@ def of_status(status: Document) -> Iterator[Metric]:
     """The metrics of a peer's status document."""
     db = status["db"]
     yield from named(
-        ("errors", "Sentences in `errors` of this peer's status.", len(status["errors"])),
+        ("errors", "Entries in `errors` of this peer's status.", len(status["errors"])),
         ("log_entries", "Entries in the log.", db["log_entries"]),
         ("log_bytes", "Bytes of the entries in the log.", db["log_bytes"]),
         ("db_used_bytes", "Used pages of the database; db_soft_limit_bytes limits them.", db["used_bytes"]),
@@ -99,7 +99,11 @@ def _of_consensus(status: Document) -> Iterator[Metric]:
         ("has_leader", "1 while this peer knows a leader.", status["leader"] is not None),
         ("is_leader", "1 while this peer is the leader.", status["leader"] == status["name"]),
         ("is_voter", "1 at a voter, 0 at an observer or learner.", status["name"] in voters),
-        ("recovering", "1 while this voter has no vote because its disk is new or old.", status["recovering"]),
+        (
+            "recovering",
+            "1 while this voter has no vote because its disk is new or was rolled back.",
+            status["recovering"],
+        ),
         ("voters", "Voters of the registry.", len(voters)),
         ("observers", "Observers that are connected to this peer.", len(status["observers"])),
         ("term", "Raft term.", status["term"]),
@@ -126,12 +130,12 @@ def _of_integrity(integrity: Document) -> Iterator[Metric]:
     digests, scrub = integrity["digest"], integrity["scrub"]
     progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
     return named(
-        ("damage_found", "1 if this peer has found damage in its data.", integrity["damage"] is not None),
+        ("damage_found", "1 if this peer has found corruption in its data.", integrity["damage"] is not None),
         ("digest_mismatches_total", "Digest comparisons that differed.", digests["mismatches"]),
         ("digest_compared_index", "Log index at which the digest last matched the others.", digests["compared_index"]),
         (
             "digest_compared_age_seconds",
-            "Age of that comparison; NaN: none yet.",
+            "Age of the last matching digest comparison; NaN: none yet.",
             digests["compared_age_s"],
         ),
         ("scrub_progress_ratio", "Progress of the running scrub; 1 without one.", progress),
@@ -144,9 +148,9 @@ def _of_archive(archive: Document) -> Iterator[Metric]:
     return named(
         ("archive_images", "Deleted images that have left the database.", archive["images"]),
         ("archive_files", "Archive files that have not expired.", archive["files"]),
-        ("archive_bytes", "Size of these files.", archive["bytes"]),
-        ("archive_missing_files", "Archive files that this peer lacks, or has found damaged.", archive["missing"]),
-        ("archive_damaged_files_total", "Archive files that were found damaged.", archive["damaged"]),
+        ("archive_bytes", "Size of the archive files.", archive["bytes"]),
+        ("archive_missing_files", "Archive files that this peer lacks, or has found corrupt.", archive["missing"]),
+        ("archive_damaged_files_total", "Archive files that were found corrupt.", archive["damaged"]),
     )
 
 
@@ -177,7 +181,7 @@ def of_ids(ids: Document) -> Iterator[Metric]:
         limit: None if per_day is None else left / per_day * _DAY_S if per_day else math.inf
         for limit, left in ids["remaining"].items()
     }
-    text = "How long these numbers last at the rate of the last day; NaN: this process has not seen enough."
+    text = "How long the image numbers last at the rate of the last day; NaN: too few samples yet."
     yield readings("raftreg_ids_runway_seconds", text, "limit", runways_s)
 
 
@@ -186,9 +190,9 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
     text = "Zones that send heartbeats (live), that don't (away), and that are retired."
     yield readings("raftreg_zones", text, "state", zones.by_state if zones else {})
     away = {zone: since_us / 1e6 for zone, since_us in zones.away_since_us.items()} if zones else {}
-    text = "Since when this zone is away; only the first 100 zones by name."
+    text = "Since when this zone has been unreachable; only the first 100 zones by name."
     yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
-    text = "Images whose data are only in zones that are away (zone_away), or nowhere (no_copy)."
+    text = "Images whose data are only in unreachable zones (zone_away), or nowhere (no_copy)."
     yield readings("raftreg_images_lost", text, "reason", lost or {})
 
 
@@ -201,7 +205,7 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
         for state, servers in own["states"].items():
             by_state.add_metric([zone, state], servers)
     yield by_state
-    text = "Servers that are deleted or excluded, by zone and state. They count in no other metric."
+    text = "Servers that are deleted or excluded, by zone and state. Other metrics leave them out."
     exempt = GaugeMetricFamily("raftreg_servers_exempt", text, labels=["zone", "state"])
     for zone, own in zones.items():
         for why, servers in own["exempt"].items():
@@ -212,7 +216,7 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     yield readings("raftreg_servers_last_run_age_seconds", text, "zone", runs)
     text = "Servers of this zone of which no other zone has a backup that can be used now."
     yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
-    text = "Age of the newest backup in another zone, for this zone's server where it is highest; NaN: none has one."
+    text = "Age of the oldest recovery point (RPO) among this zone's servers; NaN: none has a copy in another zone."
     oldest = {zone: own["oldest_s"] for zone, own in zones.items()}
     yield readings("raftreg_servers_oldest_copy_seconds", text, "zone", oldest)
     ages, from_h = {}, 0
@@ -248,9 +252,13 @@ def of_rules(report: Document) -> Iterator[Metric]:
     for name, field, text in (
         ("images", "images", "Images that this replication rule covers."),
         ("bytes", "bytes", "Size of the images that this rule covers."),
-        ("missing_images", "missing", "Images that lack a copy which this rule wants."),
+        ("missing_images", "missing", "Images that lack a copy which this rule requires."),
         ("missing_bytes", "missing_bytes", "Size of the images that lack a copy."),
-        ("oldest_missing_seconds", "oldest_missing_s", "The longest that one of them has lacked it; 0 without any."),
+        (
+            "oldest_missing_seconds",
+            "oldest_missing_s",
+            "Longest time that an image has lacked a required copy; 0 if none does.",
+        ),
     ):
         values = {rule: sums[field] or 0 for rule, sums in report["rules"].items()}
         yield readings(f"raftreg_rule_{name}", text, "rule", values)

@@ -21,7 +21,7 @@ class CertificateMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Return the values of the certificates in use."""
         name = f"{self._package}_certificate_end_timestamp_seconds"
-        ends = GaugeMetricFamily(name, "When a certificate in use ends.", labels=["certificate"])
+        ends = GaugeMetricFamily(name, "When a certificate in use expires.", labels=["certificate"])
         for labels, holder in self._holders.items():
             if holder is not None:
                 for label, end in zip(labels, holder.ends(), strict=True):

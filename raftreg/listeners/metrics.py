@@ -90,11 +90,11 @@ class RequestMetrics(Collector):
         self._sums_s[route] += seconds
 
     def collect(self) -> Iterator[Metric]:
-        text = "Answers by route and HTTP status."
+        text = "Responses by route and HTTP status."
         answers = CounterMetricFamily(f"{self._prefix}_requests", text, labels=["route", "status"])
         for (route, status), count in self._answers.items():
             answers.add_metric([route, str(status)], count)
-        text = "Time until the answer was ready, without transfers of image data and feeds."
+        text = "Time until the response was ready, without transfers of image data and feeds."
         durations = HistogramMetricFamily(f"{self._prefix}_request_duration_seconds", text, labels=["route"])
         bounds = ["+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S]
         for route, counts in self._buckets.items():

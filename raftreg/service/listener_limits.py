@@ -27,9 +27,9 @@ class ListenerLimits:
     """How long a connection may be open without a complete request: before the first one, and between two. Longer than
     the 60 s for which common proxies keep an idle connection."""
     answer_idle_max_s: Amount = 60
-    """How long a client may read nothing of an answer or a download."""
+    """How long a client may stop reading a response or a download."""
     transfer_bytes_per_s_min: Count = 1024
-    """Lowest average rate at which a client must send a body or read an answer: an eighth of a link of 64 kbit/s, so
-    that eight transfers can share such a link."""
+    """Lowest average throughput at which a client must send a body or read a response. The default lets eight transfers
+    share a link of 64 kbit/s."""
     answers_max_bytes: Count = 256 * MIB
-    """Memory for answers that their clients have not read yet. One client gets at most half."""
+    """Memory for responses that their clients have not read yet. One client gets at most half."""

@@ -25,8 +25,8 @@ class PrefetchRules:
     again: bool = False
     """Fetch evicted images again."""
     store: str | None = None
-    """Copy them into this store of the zone instead of the cache; `pin` and `again` don't apply. Default: the zone's
-    default store if that is of type "rbd"."""
+    """Copy prefetched images into this store of the zone instead of the cache; `pin` and `again` don't apply. Default:
+    the zone's default store if that is of type "rbd"."""
 
     def match(self, image: Mapping[str, Any]) -> bool:
         return image["visibility"] in self.visibility and (image["size"] or 0) <= self.max_image_bytes
@@ -37,7 +37,7 @@ class CacheRules:
     """The data cache."""
 
     bandwidth_max_bytes_per_s: CountOrZero = 0
-    """Bandwidth of all image data that come from other zones, together; 0: no bound."""
+    """Total bandwidth for image data from other zones; 0: no limit."""
     prefetch: PrefetchRules | None = None
     """Which images are fetched before a client asks for them."""
 

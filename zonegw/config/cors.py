@@ -24,14 +24,14 @@ class CorsRules:
     """Cross-origin resource sharing. Horizon needs it to send image data directly."""
 
     allowed_origin: tuple[Origin, ...] = ()
-    """Origins of the pages; "*" allows all. Empty: none."""
+    """Origins of the web pages that may use the API; "*" allows all. Empty: none."""
     allow_credentials: bool = True
     """Whether a page may send a browser's cookies and certificates."""
     expose_headers: tuple[str, ...] = (
         "Content-MD5", "Location", "OpenStack-image-import-methods", "OpenStack-image-store-ids", "Retry-After",
         "X-OpenStack-Request-ID",
     )  # fmt: skip
-    """Headers of answers that a page may read."""
+    """Headers of responses that a page may read."""
     max_age: int = 3600
     """Seconds for which a browser remembers what a page may do."""
     allow_methods: tuple[str, ...] = ("GET", "PUT", "POST", "DELETE", "PATCH")
@@ -40,7 +40,7 @@ class CorsRules:
         "Accept-Encoding", "Content-MD5", "Range", "X-Auth-Token", "X-Image-Meta-Store", "X-OpenStack-Image-Size",
         "X-OpenStack-Request-ID",
     )  # fmt: skip
-    """Headers that a page may send, beside those that every page may."""
+    """Headers that a page may send, in addition to those that browsers always allow."""
 
     def __post_init__(self) -> None:
         for origin in self.allowed_origin:

@@ -136,7 +136,7 @@ class Auth:
     allow_none_off_loopback: bool = False
     """Allow the method "none" although other machines can connect."""
     projects: dict[str, Project] = field(default_factory=dict)
-    """For a zone with a Keystone of its own: the IDs of its projects in the catalogue, by their local IDs."""
+    """For a zone with a Keystone of its own: maps each local project ID to that project's ID in the catalogue."""
     respelled: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
     """IDs of the catalogue by the spelling that earlier releases wrote into images. Those get the right one."""
 
@@ -188,18 +188,18 @@ class Config:
     interzone_listen: Annotated[Address | None, Key("interzone.listen")] = None
     """Address at which gateways of other zones fetch image data."""
     advertise: Annotated[Text | None, Key("interzone.advertise")] = None
-    """URL of that address as other zones reach it."""
+    """URL at which other zones reach `interzone.listen`."""
     monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
-    """Address at which /metrics, /livez, /readyz and the status answer in plain HTTP and without a token. Let only
+    """Address at which /metrics, /livez, /readyz and the status are served in plain HTTP and without a token. Let only
     monitoring reach it."""
     tls: Tls | None = None
     """Certificate of this gateway, for the registry and other zones."""
     auth: Auth = field(default_factory=Auth)
     """How clients are authenticated."""
     policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
-    """Rules by action, which replace Glance's default ones and those of files: `file` is an existing `policy.yaml`, and
-    `dirs` lists directories with further ones; default: `policy.d` beside `file`. With `enforce_new_defaults = false`,
-    as in Glance, the default rules ask for neither the role `reader` nor `member`."""
+    """Policy rules by action. They override Glance's default rules and those in policy files. `file` is an existing
+    `policy.yaml`, and `dirs` lists directories with further policy files; default: `policy.d` beside `file`. With
+    `enforce_new_defaults = false`, as in Glance, the default rules ask for neither the role `reader` nor `member`."""
     protections: Annotated[
         PropertyProtections, Parsed(_protections), Key("property_protections"), Meta(description="a list of tables")
     ] = field(default_factory=PropertyProtections)
@@ -214,7 +214,7 @@ class Config:
     deletion: DeletionRules = field(default_factory=DeletionRules)
     """What happens to the data of deleted images."""
     scrub: ScrubRules = field(default_factory=ScrubRules)
-    """The search for damaged image data."""
+    """The scrub, which detects corrupt image data."""
     inspection: InspectionRules = field(default_factory=InspectionRules)
     """Which uploaded data are accepted."""
     quotas: QuotaRules = field(default_factory=QuotaRules)
@@ -225,36 +225,37 @@ class Config:
     """Stores whose data are given up: `zonegw config check` accepts that their entries are removed or changed."""
     trusted_proxies: Annotated[tuple[Network, ...], Key("images.trusted_proxies")] = ()
     """Proxies and balancers whose headers Forwarded and X-Forwarded-* are used: Proto, Host and Prefix for URLs in
-    responses, For to tell clients apart that have no valid token yet."""
+    responses, For to distinguish clients that have no valid token yet."""
     show_locations: Annotated[bool, Key("images.show_locations")] = False
-    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it.
-    Services see those in this zone's Ceph without it."""
+    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it. Services
+    see the locations in this zone's Ceph regardless of this setting."""
     v1: Annotated[bool, Key("images.v1")] = True
     """Whether the Images API v1 is served as well."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds of queues, sizes and times."""
+    """Limits of queues and sizes, and timeouts."""
     group: GroupRules | None = None
-    """For one of several gateways in a zone."""
+    """High availability: settings for a group of gateways in one zone."""
     log: LogRules = field(default_factory=LogRules)
-    """The log."""
+    """Logging."""
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
     """Whether a gateway of a group that has no majority still shows and sends the active images that it has, so that
-    servers boot. It does not know of later changes, also not of deletes and withdrawn shares."""
+    servers boot. It does not know of later changes, including deletes and withdrawn shares."""
     disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
     """Disk formats that images may get in this zone; empty: Glance's usual ones. Others need feature level 4."""
     container_formats: Annotated[tuple[Format, ...], Key("images.container_formats")] = ()
-    """The same for container formats."""
+    """Container formats that images may get in this zone; empty: Glance's usual ones. Others need feature level 4."""
     notifications: NotificationRules | None = None
     """Events for billing and other listeners."""
     list_new: Annotated[Literal["everywhere", "here"], Key("images.list_new")] = "everywhere"
-    """Which zones list the images that are created in this one. All find them by ID. "here" needs feature level 4."""
+    """Which zones list the images that are created in this zone. All zones find them by ID. "here" needs feature level
+    4."""
     tls_cert: Annotated[ExistingFile | None, Key("images.tls_cert")] = None
     """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
     """Private key of that certificate, unless it is in the same file."""
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
-    """For a small zone: hold the images of a project only from its first request here on, beside those that everyone
-    sees and this zone's own. `tenants` are learnt in advance. It needs feature level 4."""
+    """For a small zone: hold the images of a project only after its first request here. Images that everyone sees, and
+    this zone's own, are always held. `tenants` are learnt in advance. It needs feature level 4."""
     hold_public: Annotated[
         bool | Literal["if-new"], Key("images.hold_public"), Meta(description='true, false or "if-new"')
     ] = False
@@ -338,13 +339,13 @@ class WitnessConfig:
     data_dir: File
     """Directory of the group's log and metadata."""
     group: GroupRules
-    """Its directory and `raft_listen`."""
+    """The witness's `directory` and `raft_listen`."""
     monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
-    """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a token."""
+    """Address at which /metrics, /livez and /readyz are served in plain HTTP and without a token."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds of queues, sizes and times."""
+    """Limits of queues and sizes, and timeouts."""
     log: LogRules = field(default_factory=LogRules)
-    """The log."""
+    """Logging."""
 
 
 def load_witness(path: Path) -> WitnessConfig:

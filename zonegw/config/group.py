@@ -43,8 +43,8 @@ class GroupTiming(Timing):
     """Clocks of the consensus, as in the registry."""
 
     tick_s: Amount = 0.025
-    """Longest time between two iterations of the Raft loop. Requests don't wait for it, and idle gateways need less of
-    the processor."""
+    """Longest time between two iterations of the Raft loop. Requests don't wait for it, and idle gateways need less CPU
+    time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,30 +52,32 @@ class GroupRules:
     """How this gateway works with the others of its zone."""
 
     directory: File
-    """Name and certificates of this peer, which `zonegw group init` or `zonegw join` write. With a copy of it, the
-    gateway can `zonegw rejoin` after `data_dir` is lost."""
+    """Directory with the name and certificates of this peer, which `zonegw group init` or `zonegw join` write. With a
+    copy of it, the gateway can `zonegw rejoin` after `data_dir` is lost."""
     raft_listen: Address
     """Address at which the other peers connect for the log."""
     api_listen: Address | None = None
     """Address at which the other gateways forward writes and exchange image data. A witness has none."""
     name: Name = ""
-    """Name of this gateway in `raft_peers`. With it and the next three keys, the gateway is declared: on an empty
-    `data_dir` it founds the group with the others, or catches up from them, and writes `directory` itself."""
+    """Name of this gateway in `raft_peers`. Together with `authority`, `raft_peers` and `api_peers`, it enables static
+    membership: with an empty `data_dir`, the gateway bootstraps the group with the others, or catches up from them, and
+    writes `directory` itself."""
     authority: OptionalFile = None
     """Directory with `ca.pem` and `ca.key` of the group, from `zonegw group authority`."""
     raft_peers: dict[str, PeerAddress] = field(default_factory=dict)
-    """Where the others reach the `raft_listen` of each declared gateway, by name, this one included."""
+    """For static membership: the address of each gateway's `raft_listen` as the others reach it, by name, including
+    this gateway."""
     api_peers: dict[str, PeerAddress] = field(default_factory=dict)
-    """The same for `api_listen`."""
+    """Like `raft_peers`, for `api_listen`."""
     copies: Count = 2
     """Gateways that keep the data of an image in a filesystem store; all of them, if there are fewer."""
     copies_min: Count | None = None
-    """Copies without which an upload is refused; default: `copies`. With 1, two gateways and a witness take uploads
-    while one gateway is down, and a single disk has those data until it is back."""
+    """Fewest copies with which an upload is accepted; default: `copies`. With 1, two gateways and a witness take
+    uploads while one gateway is down, and a single disk has those data until that gateway recovers."""
     repair_bytes_per_s: Count = 50 * MIB
-    """Bandwidth for copies that are missing."""
+    """Bandwidth for recreating missing copies."""
     repair_after_s: Amount = 600
-    """How long a gateway may be away before its copies are made again elsewhere. Longer than a reboot."""
+    """How long a gateway may be unreachable before its copies are made again elsewhere. Longer than a reboot."""
     unready_s: AmountOrZero = 3
     """How long a stopping gateway serves after its health check has begun to fail. The balancer must notice that."""
     drain_max_s: Amount = 30
@@ -85,10 +87,10 @@ class GroupRules:
     answer_max_s: Amount = 300
     """How long another gateway that is connected may take for a forwarded request, after its last byte."""
     timing: GroupTiming = field(default_factory=GroupTiming)
-    """Clocks of the consensus."""
+    """Raft timeouts and intervals."""
     bootstrap: bool = True
-    """Whether declared gateways that are all empty bootstrap a new group. With `false` they wait until the first by
-    name has a file `bootstrap` in its `data_dir`, which it then deletes."""
+    """With static membership: whether the gateways bootstrap a new group if all their disks are empty. With `false`
+    they wait until the first by name has a file `bootstrap` in its `data_dir`, which it then deletes."""
 
     @property
     def members(self) -> dict[str, tuple[str, str]]:

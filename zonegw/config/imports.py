@@ -81,7 +81,7 @@ class ImportRules:
     inject: dict[str, str] = field(default_factory=dict)
     """Properties that imported images get, for example { hw_disk_bus = "scsi" }."""
     inject_ignore_roles: tuple[str, ...] = ("admin",)
-    """Imports of users with one of these roles get none."""
+    """Imports of users with one of these roles don't get the `inject` properties."""
     result_max_bytes: Count = 1 << 40
     """Largest size of unpacked or converted data. Their zeros take no space, but time to hash."""
     step_max_s: Amount = 7200

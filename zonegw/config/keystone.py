@@ -43,27 +43,28 @@ class KeystoneAuth:
     application_credential_id: Text = ""
     """ID of an application credential, in place of a user."""
     application_credential_secret_file: ExistingFile | None = None
-    """File with its secret."""
+    """File with the secret of the application credential."""
     ca_file: ExistingFile | None = None
     """Certificate authority of a private Keystone."""
     service_type: Text = "image"
     """Type of this service in the access rules of application credentials."""
     service_token_roles: tuple[Text, ...] = ("service",)
-    """Roles that the sender of an X-Service-Token must have one of. Its user's token may then have expired, and its
-    roles count for property protections."""
+    """The sender of an X-Service-Token must have one of these roles. The user's token may then have expired, and the
+    sender's roles count for property protections."""
     token_cache_max_s: Annotated[
         float, Meta(gt=0, le=CACHE_MAX_S, description=f"a number above 0 and at most {CACHE_MAX_S}")
     ] = CACHE_MAX_S
-    """How long an answer of Keystone is used. A revoked token is refused after this time."""
+    """How long Keystone's validation of a token is cached. A revoked token is refused after this time."""
     offline_token_max_h: AmountOrZero = 24
-    """How long a token that Keystone has confirmed is accepted while Keystone can't be asked; never after its end."""
+    """How long a token that Keystone has confirmed is accepted while Keystone is unreachable; never after it
+    expires."""
     expired_token_max_h: AmountOrZero = 48
-    """How long after its end a user's token is accepted with a service token, so that long snapshots can finish.
+    """How long after its expiry a user's token is accepted with a service token, so that long snapshots can finish.
     Keystone has its own limit, `token.allow_expired_window`."""
     wait_max_s: Amount = 5
     """How long a request waits for Keystone."""
     retry_s: Amount = 5
-    """Pause after Keystone did not answer. Meanwhile no request waits for it."""
+    """Pause after Keystone did not respond. Meanwhile no request waits for it."""
     check_owners: bool = True
     """Whether the status reports copies of other zones' images whose owners this Keystone lacks. The user needs the
     role `reader` for the whole system, or `admin`."""

@@ -38,10 +38,11 @@ class Limits(ListenerLimits):
 
     # LMDB environment and disk.
     store_map_size_bytes: Count = 16 * GIB
-    """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full. Unless
-    set, the size of the disk or twice the soft limit, if that is more."""
+    """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full. If unset,
+    it is the largest of the default, the size of the disk, and twice the soft limit."""
     store_soft_limit_bytes: Count = 8 * GIB
-    """Size above which writes that add metadata are refused. Unless set, a third of the disk if that is more."""
+    """Size above which writes that add metadata are refused. If unset, it is the default or 33 % of the disk, whichever
+    is larger."""
     store_reserve_bytes: Count = 64 * MIB
     """Space above the soft limit for deletes, acks and the changefeed, which free space again."""
     disk_reserve_bytes: Count = 256 * MIB
@@ -49,36 +50,37 @@ class Limits(ListenerLimits):
 
     # Identity.
     tokens_max: Count = 100_000
-    """Keystone's tokens that are remembered for the time without Keystone. Those that end first are dropped first. One
+    """Keystone tokens that are stored for use during a Keystone outage. Those that expire first are dropped first. Each
     takes 0.3 KB."""
     tokens_cached_max: Count = 10_000
     """Keystone's tokens in memory."""
     keystone_requests_max: Count = 64
-    """Tokens about which Keystone is asked at the same time. Further ones wait."""
+    """Concurrent token validations at Keystone. Further validations wait."""
     disk_ballast_bytes: Count = 8 * MIB
-    """Size of a file that is given up when other programs have filled the disk, so that deletes still work. A delete
-    needs some tens of KiB."""
+    """Size of a ballast file, which is deleted when other programs have filled the disk, so that deletes still work. A
+    delete needs some tens of KiB."""
     scarce_part: Amount = 0.1
-    """The last part of the metadata quota and of the disk, which a project with more than half of all images must leave
-    to others. So one project can't fill a zone that has no quotas. Also the last part of the write queue, in places and
-    bytes, of which each project leaves as much as its own writes take."""
+    """Fraction of the metadata quota and of the disk that a project with more than half of all images must leave to
+    others, so that it can't fill a zone that has no quotas. In the same last fraction of the write queue, by writes and
+    by bytes, each project must leave as much free as its own writes use."""
     scarce_disk_max_bytes: Count = 10 * GIB
-    """Upper bound of this part of the disk."""
+    """Upper limit of the disk space that `scarce_part` reserves."""
 
     # Write queue and session.
     queue_depth_max: Count = 1_000_000
     """Pending writes: a day of twelve backups per second. A pending create takes 3.6 KB, an upload or update 1 KB."""
     queue_retain_h: Amount = 7 * 24
-    """How long acked writes are kept, to offer them again to a restored registry."""
+    """How long writes are retained after the registry has acknowledged them, to send them again to a restored
+    registry."""
     queue_retain_max_writes: Count = 1_000_000
-    """Acked writes that are kept for this."""
+    """Acknowledged writes that are retained for a restored registry."""
     image_writes_max: Count = 10_000
     """Updates of one image on which the registry has yet to decide: one a minute for a week. An operator retries those
     that depend on each other in one transaction."""
     park_batch_max: Count = 100
     """Writes moved to the dead-letter queue in one transaction: well below 0.1 s."""
     renumbered_max: Count = 100_000
-    """Images remembered whose number in the registry differs from the one that this zone had given."""
+    """Renumbered images that are remembered: the registry gave them a different number than this zone had."""
     rewind_batch_max: Count = 100
     """Writes put back into the queue in one transaction after the registry lost an epoch."""
     prune_batch_max: Count = 256
@@ -93,29 +95,31 @@ class Limits(ListenerLimits):
     """Changes of the feed processed in one step, or eight times as many acks: about a millisecond. A busy gateway
     takes several steps in a loop iteration."""
     commit_postponed_turns_max: Count = 32
-    """Loop iterations with such work that may share one commit while no client waits for it."""
+    """Loop iterations with changefeed or acknowledgement work that may share one commit while no client waits for
+    it."""
     drain_batch_max_bytes: Count = 512 * KIB
     """Size of one request with pending writes. Below the body limit of the registry."""
 
     # Image numbers.
     runway_h: Amount = 24
-    """Time offline for which the image numbers on hand must last at the current rate."""
+    """Length of a partition for which the gateway's ID blocks must last, at the current rate of creates."""
     id_block_min: Count = 2_000
-    """Smallest block of numbers that is requested: enough until the rate is known."""
+    """Smallest ID block that is requested: enough until the rate is known."""
     id_block_max: Count = 1_000_000
-    """Largest block that is requested. The registry grants no larger one."""
+    """Largest ID block that is requested. The registry grants no larger one."""
     id_blocks_max: Count = 64
-    """Blocks on hand. More would mean that requests for blocks loop."""
+    """ID blocks that the gateway holds at once. More would mean that requests for blocks loop."""
     id_rate_window_s: Amount = 3600
     """Time over which the rate of creates is averaged, so that a burst doesn't reserve numbers for a week."""
     id_burst_window_s: Amount = 20
     """Time over which bursts are measured. Half of a burst must still be covered by the numbers on hand."""
     id_burst_s: Amount = 120
-    """How long a burst must be covered: a few requests to a registry that is slow or without a leader."""
+    """How long the image numbers must last during a burst: a few requests to a registry that is slow or without a
+    leader."""
     runway_warning_h: Amount = 4
     """The gateway warns when its numbers last for less than this time."""
     id_low_share: Amount = 0.25
-    """The gateway warns when it has less than this share of the smallest block."""
+    """The gateway warns when its unused image numbers fall below this fraction of `id_block_min`."""
 
     # Registry link.
     uplink_deadline_s: Amount = 5
@@ -131,8 +135,8 @@ class Limits(ListenerLimits):
     retired_look_s: Amount = 2
     """How long background tasks may go on after the zone is known to be retired. The registry refuses them anyway."""
     heartbeat_deadline_s: Amount = 1.5
-    """Longest time for a heartbeat. An election of the registry fits in. Two round trips for a new connection are
-    added, up to this time again."""
+    """Longest time for a heartbeat. The default outlasts an election in the registry. Two round trips for a new
+    connection are added, up to this time again."""
     heartbeat_failures_max: Count = 2
     """Failed heartbeats after which the zone is degraded."""
     retry_delay_min_s: Amount = 0.2
@@ -140,7 +144,8 @@ class Limits(ListenerLimits):
     retry_delay_max_s: Amount = 5
     """Longest pause between attempts."""
     unreadable_answers_max: Count = 10
-    """Tries of one write whose answers can't be understood. Then it is parked, and the others are sent."""
+    """Attempts to send a write whose responses can't be understood. Then it is parked, and the other writes are
+    sent."""
     registry_wait_max_s: Amount = 30
     """How long a client waits for the registry's response: for an image of another zone, or with `?wait=registry`."""
 
@@ -150,15 +155,15 @@ class Limits(ListenerLimits):
     tenants_max: Count = 128
     """Projects in `registry.tenants`. The registry accepts no more in one request."""
     tenants_query_max_bytes: Count = 7 * KIB
-    """Length of these projects in a request line."""
+    """Length of the projects of `registry.tenants` in a request line."""
     confirmations_max: Count = 256
     """Heartbeats remembered until the catalogue has reached their revision: two minutes."""
     quarantine_records_max: Count = 10_000
-    """Records that are set aside because they can't be processed. Of further images only the number is kept."""
+    """Records that are quarantined because they can't be processed. Of further images only the number is kept."""
     quarantine_max_bytes: Count = 64 * MIB
-    """Size of these records together."""
+    """Total size of the quarantined records."""
     quarantine_reason_max_chars: Count = 500
-    """Length of the reason that is kept with each."""
+    """Length of the reason that is kept with each quarantined record."""
     zones_refresh_s: Amount = 30
     """Interval at which revocations and the list of zones are read. While the changefeed is current, it brings changed
     zones, and the list is read only every 20th time."""
@@ -167,9 +172,10 @@ class Limits(ListenerLimits):
 
     # Background tasks.
     task_restart_min_s: Amount = 1
-    """Pause before a background task that failed begins anew."""
+    """Pause before a background task that failed is restarted."""
     task_restart_max_s: Amount = 60
-    """Longest such pause. A task that has run for this time counts as healthy again."""
+    """Longest pause before a failed background task is restarted. A task that has run for this time counts as healthy
+    again."""
 
     # Requests and metadata.
     json_body_max_bytes: Count = 512 * KIB
@@ -179,18 +185,18 @@ class Limits(ListenerLimits):
     image_max_bytes: Count = 10 << 40
     """Size of one image."""
     page_images_default: Count = 25
-    """Images on a page when the client names no number."""
+    """Images on a page when the client sets no limit."""
     page_images_max: Count = 1000
     """Images on a page that a client may ask for."""
     page_max_bytes: Count = 4 * MIB
-    """Size of the images on a page, about. The page ends there, and its `next` link continues."""
+    """Approximate size of the image metadata on a page. The page ends there, and its `next` link continues."""
     list_parameters_max: Count = 64
     """Query parameters of a list. Each filter is applied to every row that is read, while other clients wait."""
     list_scan_max: Count = 20_000
     """Rows read for one page of a filtered list. A page with an image ends there, and its `next` link continues."""
     list_full_scans_max: Count = 50
-    """Such scans for the first image of a page, and for a page of the Images API v1, which has no `next` link: a
-    million rows, about ten seconds."""
+    """Scans of `list_scan_max` rows that are allowed for the first image of a page, and for a page of the Images API
+    v1, which has no `next` link: a million rows, about ten seconds."""
     deleted_uuids_max: Count = 1_000_000
     """UUIDs of deleted images that are remembered and can't be created again; some tens of MiB."""
     list_turn_max_s: Amount = 0.001
@@ -202,7 +208,7 @@ class Limits(ListenerLimits):
     list_group_max: Count = 5_000
     """Images with an equal first sort key that are sorted in memory."""
     list_group_max_bytes: Count = 32 * MIB
-    """Size of these images, about."""
+    """Approximate size of the image metadata that is sorted in memory."""
     name_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Length of an image's name."""
     tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
@@ -225,7 +231,8 @@ class Limits(ListenerLimits):
     v1_user_agents_max: Count = 32
     """Client programs with a metric of their own in the Images API v1. The others are counted together."""
     shutdown_grace_s: Amount = 5
-    """How long a stopping gateway waits for requests under way. A single one first waits as long for uploads."""
+    """How long a stopping gateway waits for requests under way. A gateway without a group first waits as long for
+    uploads."""
 
     # Image data.
     data_chunk_bytes: Count = MIB
@@ -233,19 +240,21 @@ class Limits(ListenerLimits):
     data_batches_max: Count = 16
     """Pieces of one upload that wait for the disk or for the digests."""
     data_store_max_bytes: Count = 1 << 60
-    """Size of a data store in files whose entry has no `max_bytes`."""
+    """Size of a filesystem data store whose entry has no `max_bytes`."""
     file_call_max_s: Amount = 30
     """How long one call to the file system of a data store may take. Then it counts as hanging, like NFS without its
     server, and the client gets 503."""
     file_sync_max_s: Amount = 300
-    """The same for calls that take long on a busy disk: a sync, a delete, a look at hundreds of files."""
+    """Like `file_call_max_s`, for calls that take long on a busy disk: a sync, a delete, or a check of hundreds of
+    files."""
     file_threads_max: Count = 16
-    """Threads of one data store in files, beside those of its uploads. While so many calls hang, no more are made."""
+    """Threads of one filesystem data store, beside those of its uploads. While this many calls hang, no more are
+    made."""
     data_cache_max_bytes: Count = 50 * GIB
-    """Cached image data of other zones, without pinned ones."""
+    """Size of the cache for image data of other zones, not counting pinned images."""
     data_pinned_max_bytes: Count = 50 * GIB
-    """Pinned image data of other zones. It also bounds the copies of `images.hold_public`: all in a store without
-    files, else those of superseded builds."""
+    """Size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes: all of
+    them in Ceph, Swift or S3, and only those of superseded builds in a filesystem store."""
     prefetch_running_max: Count = 2
     """Images fetched at once before a client asks for them. Few, so that clients keep the link and the disk."""
     prefetch_queue_max: Count = 1000
@@ -261,15 +270,15 @@ class Limits(ListenerLimits):
     refused_body_max_s: Amount = 60
     """How long the rest of a refused body is received and dropped. A client that can't send it misses the reason."""
     uploads_max: Count = 256
-    """Uploads at once. One project gets at most half of these places, like those of all other shared work."""
+    """Concurrent uploads. One project gets at most half of these slots, as with all other shared work."""
     downloads_max: Count = 1024
     """Downloads at once. Further ones wait."""
     upload_wait_max_s: Amount = 60
-    """How long an upload waits for a data store, a leader or other gateways of its group that are away."""
+    """How long an upload waits for a data store, a leader or other gateways of its group that are unreachable."""
     upload_idle_max_s: Amount = 900
     """How long an upload may pause."""
     answer_idle_max_s: Amount = 900
-    """How long a client may read nothing of an answer or a download."""
+    """How long a client may stop reading a response or a download."""
     fetch_idle_max_s: Amount = 10
     """How long a fetch from another zone may make no progress."""
     fetch_attempts_max: Count = 5
@@ -282,13 +291,14 @@ class Limits(ListenerLimits):
     remote_uploads_max: Count = 10_000
     """Uploads of one other zone that no image owns yet. They are counted before each upload, in milliseconds."""
     remote_uploads_max_bytes: Count = 256 * GIB
-    """Bytes of those uploads. They wait for seconds, or until the registry is reachable again."""
+    """Bytes of one other zone's uploads that no image owns yet. They wait for seconds, or until the registry is
+    reachable again."""
 
     # Swift and S3.
     store_connect_max_s: Amount = 5
     """Longest time to connect to Ceph, Swift or S3."""
     store_idle_max_s: Amount = 30
-    """How long a response, or its next bytes, may take."""
+    """How long a data store's response, or its next bytes, may take."""
     store_put_wait_max_s: Amount = 300
     """How long Swift or S3 may take to write the end of an upload to its disks."""
     store_attempts_max: Count = 50
@@ -296,7 +306,7 @@ class Limits(ListenerLimits):
     store_retry_delay_s: Amount = 0.5
     """First pause between attempts. It doubles, up to 20 times this value."""
     store_complaint_max_bytes: Count = 1000
-    """What is read of an error response, for the log and the client."""
+    """Bytes of a data store's error response that are read, for the log and the client."""
     swift_segment_bytes: Count = 4 * GIB
     """Size of a segment. Swift accepts none above 5 GiB. One of at most 256 MiB is buffered, and can be sent again."""
     swift_segments_max: Count = 1000
@@ -320,20 +330,21 @@ class Limits(ListenerLimits):
     lost_data_check_s: Amount = 3600
     """Interval at which the files of this zone are compared with the catalogue: one `stat` for each."""
     lost_data_retry_s: Amount = 60
-    """First pause while data are missing; it doubles up to that interval. Stores get six spot checks in this time,
-    and after half of it the copies in a store that seems empty count as missing."""
+    """First pause between searches while data are missing; it doubles up to `lost_data_check_s`. Stores get six spot
+    checks in this time, and after half of it the copies in a store that seems empty count as missing."""
     lost_remote_check_s: Amount = 86_400
-    """Interval at which stores without files are asked for the data of each image."""
+    """Interval at which Ceph, Swift and S3 stores are checked for the data of each image."""
     lost_remote_pause_s: Amount = 0.1
-    """Pause between two of these requests: a million images take a day."""
+    """Pause between two images in the check of a Ceph, Swift or S3 store: a million images take a day."""
     deletions_look_s: Amount = 60
-    """Interval of the search for soft-deleted data whose delay is over, and for images that a resync did not find."""
+    """Interval of the search for soft-deleted data whose retention period is over, and for images that a resync did not
+    find."""
     orphan_age_min_h: Amount = 24
     """Age from which data without an image are listed as orphans."""
     orphans_list_max: Count = 10_000
     """Orphans in one list."""
     orphans_scan_max: Count = 200_000
-    """Files for whose images one pass over all metadata searches."""
+    """Possible orphans that one pass over all metadata checks for an owning image."""
     fates_ask_s: Amount = 600
     """Interval at which the registry is asked again for the deletion status of missing images."""
     deletions_batch_max: Count = 512
@@ -341,9 +352,10 @@ class Limits(ListenerLimits):
     store_probe_max_s: Amount = 1.5
     """How long a list of stores waits for another zone."""
     store_probe_keep_s: Amount = 5
-    """How long the result of such a probe is kept, and the free space of a disk that the status reports."""
+    """How long the result of probing a store is cached. The same holds for the free disk space in the status."""
     zone_away_keep_s: Amount = 5
-    """How long a zone that did not respond is asked for no data. Its clients get an error at once meanwhile."""
+    """How long a zone that did not respond is skipped as a source of data. Clients that need its data get an error at
+    once meanwhile."""
 
     # Imports.
     imports_running_max: Count = 8
@@ -351,17 +363,17 @@ class Limits(ListenerLimits):
     imports_pending_max: Count = 4096
     """Imports that wait, in the order in which they were requested."""
     import_starts_max: Count = 3
-    """Starts of one import. One that ends the process each time is then given up."""
+    """How often one import is started. An import that crashes the process each time is then abandoned."""
     import_wait_max_s: Amount = 600
     """How long an import waits for other gateways of the group that have its data, or must take a copy."""
     import_results_keep_h: Amount = 48
     """How long the result of an import is kept."""
     import_results_max: Count = 1000
-    """Results that are kept."""
+    """Import results that are kept."""
     staged_images_max: Count = 4096
     """Images with staged data that wait for their import."""
     staged_keep_h: Amount = 7 * 24
-    """How long staged data are kept; as long as acked writes."""
+    """How long staged data are kept; by default as long as acknowledged writes."""
     web_idle_max_s: Amount = 30
     """How long the source of a `web-download` may pause."""
     web_download_max_s: Amount = 24 * 3600

@@ -32,12 +32,13 @@ class NotificationRules:
     """Notifications in the format of oslo.messaging. An exchange or a queue that exists is used as it is."""
 
     transport_url_file: ExistingFile
-    """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST. Options
-    in its query, like `?ssl=1&ssl_ca_file=FILE`, set those of the keys below that have their default."""
+    """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST. Options in
+    its query, like `?ssl=1&ssl_ca_file=FILE`, set the other keys of this table, where those still have their
+    default."""
     exchange: Name = "glance"
     """Glance's `control_exchange`."""
     topics: tuple[Name, ...] = ("notifications",)
-    """Each gets all events, in the queue TOPIC.info."""
+    """Each topic gets all events, in the queue TOPIC.info."""
     publisher_id: Text = "image.localhost"
     """The sender that messages name."""
     disabled: tuple[Text, ...] = ()
@@ -49,19 +50,20 @@ class NotificationRules:
     quorum_delivery_limit: QueueLimit = 0
     """The listeners' `rabbit_quorum_delivery_limit`. They can't use a queue that was created with another value."""
     quorum_max_memory_length: QueueLimit = 0
-    """The same for `rabbit_quorum_max_memory_length`."""
+    """The listeners' `rabbit_quorum_max_memory_length`."""
     quorum_max_memory_bytes: QueueLimit = 0
-    """The same for `rabbit_quorum_max_memory_bytes`."""
+    """The listeners' `rabbit_quorum_max_memory_bytes`."""
     auto_delete: bool = False
-    """Create them as `amqp_auto_delete` does."""
+    """Create the exchange and queues as `amqp_auto_delete` does."""
     tls: bool = False
-    """Connect with TLS, which the next keys imply. The broker's certificate must name the host in the URL."""
+    """Connect with TLS, which `ca_file` and `cert_file` imply. The broker's certificate must name the host in the
+    URL."""
     ca_file: ExistingFile | None = None
     """Certificate authority of the broker; default: those of the system."""
     cert_file: ExistingFile | None = None
     """Certificate of this gateway, for a broker that asks for one."""
     key_file: ExistingFile | None = None
-    """Its private key."""
+    """Private key of `cert_file`."""
 
     def __post_init__(self) -> None:
         require(

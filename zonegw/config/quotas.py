@@ -46,9 +46,9 @@ class ProjectQuotas:
     image_stage_total: SizeQuota | None = None
     """MiB of staged data that wait for their import, or a size like "50GiB"."""
     image_count_total: Quota | None = None
-    """Images."""
+    """Number of images."""
     image_count_uploading: Quota | None = None
-    """Images whose data are being uploaded or wait for their import."""
+    """Number of images whose data are being uploaded or wait for their import."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +58,11 @@ class QuotaRules(ProjectQuotas):
     projects: dict[str, ProjectQuotas] = field(default_factory=dict)
     """Quotas of single projects by project ID."""
     keystone: bool = False
-    """Use the unified limits of Keystone. Where it has none, the quotas here hold. The user of [auth.keystone] needs
+    """Use the unified limits of Keystone. Where it has none, the quotas here apply. The user of [auth.keystone] needs
     the role `reader` for the whole system."""
     keystone_region: str = ""
-    """Region of this zone in Keystone. Limits of other regions don't count. Default: the region that has limits; of
-    several, the lowest limits hold."""
+    """Region of this zone in Keystone. Limits of other regions don't count. Default: the region that has limits; if
+    several have, the lowest limits apply."""
     keystone_refresh_s: Amount = 300
     """How often the limits are fetched."""
     spellings: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)

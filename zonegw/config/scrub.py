@@ -14,7 +14,7 @@ class ScrubRules:
     period_h: Amount = 30 * 24
     """Time from the start of one pass over all data to the start of the next."""
     bytes_per_s: Count = 32 << 20
-    """How fast each gateway reads for that. The default covers 79 TiB in 30 days."""
+    """Read throughput of the scrub at each gateway. The default covers 79 TiB in 30 days."""
     object_stores: bool = True
-    """Whether stores without files are read too. Turn it off where each byte that is read costs money. In a
-    deduplicating store, a backup then reads those before it once in two periods."""
+    """Whether Ceph, Swift and S3 stores are scrubbed too. Turn it off where each byte that is read costs money. In a
+    deduplicating store, a backup then reads the earlier backups once in two periods."""

@@ -72,7 +72,7 @@ class StoreConfig:
     name: StoreName
     """Name of the store in image locations. It can't be changed later. `default` is shown as the name of the zone."""
     zone: Text | None = None
-    """The zone whose store this is, where it is another one."""
+    """The zone that owns the store, if that is not this zone."""
     default: bool = False
     """Whether the store takes image data for which the client names no store. Otherwise the first entry does."""
     aliases: tuple[Text, ...] = ()
@@ -101,13 +101,14 @@ class FilesystemConfig(DeduplicableConfig):
     """Files in a directory."""
 
     directory: File
-    """The directory."""
+    """Directory for the image files."""
     max_bytes: Count | None = None
-    """Size of all files; default: limits.data_store_max_bytes."""
+    """Maximum total size of the files; default: limits.data_store_max_bytes."""
     shared: bool = False
-    """Whether all gateways of a group have this one directory, by NFS for example. Otherwise they keep copies."""
+    """Whether all gateways of a group share this directory, by NFS for example. Otherwise they keep copies."""
     more_directories: tuple[File, ...] = ()
-    """Further directories in which Glance has put files. They get no new data. Keep their order: locations name it."""
+    """Further directories in which Glance has put files. They get no new data. Keep their order: image locations depend
+    on it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -229,6 +229,8 @@ class ServerBackups:
         if not self._wanted.volumes and has_volumes(server):
             own.hold_volumes()
             names["volumes"] = f"{counted(len(server.get(VOLUMES, ())), 'volume')}: that needs --volumes"
+            if point in own.points and own.covers(point, [row["id"] for row in server.get(VOLUMES, ())]):
+                outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]
         outcome.retention = own.rotated(self._wanted.policy or own.default_policy(), point)
         outcome.notes += [f"the backup lacks its {names[lack]}" for lack in outcome.lacks if lack in names]
         outcome.notes += attached.notes_on(volumes)

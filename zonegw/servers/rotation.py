@@ -66,6 +66,11 @@ class OwnBackups:
         image = self.images[point.root.id]
         return (details_in(image, description_in(image, point.root.created_s)) or Details()).volumes
 
+    def covers(self, point: Point, volumes: Iterable[str]) -> bool:
+        """Whether the point was made with --volumes, and leaves none of these unprotected."""
+        covered = {volume.id for volume in self.volumes(point) if volume.omitted != "encrypted"}
+        return bool(covered) and covered.issuperset(volumes)
+
     def hold_volumes(self) -> None:
         """For a run that saves no volumes, whose backups must not replace the points that have some."""
         held = {point.root.id for point in self.points if point.root.point and not point.flaw}

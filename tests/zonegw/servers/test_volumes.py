@@ -78,12 +78,22 @@ def test_the_volumes_survive_details_that_are_too_large():
     assert [volume.old.image_metadata for volume in item.volumes] == [{"hw_firmware_type": "uefi"}, {}]
 
 
-def test_rotation_counts_only_complete_points_and_deletes_the_others():
+def as_images(backups):
     common = {"owner": "demo", "status": "active", "size": 1, "protected": False}
-    own = OwnBackups(
+    return OwnBackups(
         part.properties | common | {"id": part.id, "created_at": part.properties["server_described"].split()[1]}
-        for part in night(0) + night(1) + night(2)[1:] + night(3) + night(4)[:1]
+        for part in backups
     )
+
+
+@pytest.mark.parametrize(("attached", "is_covered"), [("data", True), ("new", False), ("secret", False)])
+def test_a_run_without_volumes_sees_which_ones_a_recent_point_covers(attached, is_covered):
+    own = as_images(night(0, [ROOT, DATA, Volume("secret", 1, omitted="encrypted")]))
+    assert own.covers(own.points[0], ["root", attached]) == is_covered
+
+
+def test_rotation_counts_only_complete_points_and_deletes_the_others():
+    own = as_images(night(0) + night(1) + night(2)[1:] + night(3) + night(4)[:1])
     assert own.partial() == {"data 2", "root 4"}
     assert {*to_delete(own.rotated(Policy(2), own.points[0]))} == {"root 0", "data 0", "data 2", "root 4"}
 

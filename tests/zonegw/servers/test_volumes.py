@@ -70,6 +70,13 @@ def test_a_server_is_refused_with_an_unreadable_list_of_volumes_or_without_cinde
         planned(backups)
 
 
+def test_a_shared_volume_can_t_be_mapped_to_the_default_type():
+    offer = VolumeOffer(SimpleNamespace(has=bool, ask=lambda *_, **__: {"quota_set": {}}), "demo")
+    volumes = planned(night(0, [ROOT, Volume("shared", 1, type="many", multiattach=True)])).volumes
+    (missing,) = offer.match(volumes, {"many": ""})
+    assert "multiattach: map 'many'" in missing
+
+
 def test_the_volumes_survive_details_that_are_too_large():
     noise = os.urandom(20_000).hex()
     root = Volume("root", 1, boot_index=0, image_metadata={"hw_firmware_type": "uefi", "noise": noise})

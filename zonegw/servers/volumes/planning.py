@@ -98,6 +98,8 @@ class VolumeOffer:
             if volume.size > self.free_quota.get(_SIZE_MAX, volume.size):
                 yield f"quota of {_SIZE_MAX[1]} in {CINDER}"
             if not (name := names.get(volume.old.type, volume.old.type)):
+                if volume.old.multiattach:
+                    yield f'a volume type with multiattach: map {volume.old.type!r} to its name, not to ""'
                 continue
             found = next((row for row in self._types if name in (row["name"], row["id"])), None)
             if found is None:

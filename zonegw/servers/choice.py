@@ -155,13 +155,19 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
 
 
 def newest_of_volumes(project: Iterable[Series], wanted: Wanted, can_read: Callable[[str], bool]) -> dict[str, Backup]:
-    """Return the newest backup of each volume, among the recovery points of all servers, also of deleted ones."""
+    """Return the newest backup of each volume, among the recovery points of all servers, also of deleted ones.
+
+    Older points count too, since a server may have detached the volume. Unasked, a retained copy is the last resort.
+    """
     found: list[tuple[str, Backup]] = []
     for series in project:
-        if item := choose(series, replace(wanted, servers=[series.server]), can_read, Outcome("", "", "")):
+        left, named = series.backups, replace(wanted, servers=[series.server])
+        while left and (item := choose(replace(series, backups=left), named, can_read, Outcome("", "", ""))):
             with suppress(ServerError):
                 found += held_by(item.point).items()
-    return dict(sorted(found, key=lambda pair: pair[1].taken_s))
+            left = [backup for backup in left if backup not in item.point]
+    any_copy = wanted.any_copy or wanted.at_s is not None
+    return dict(sorted(found, key=lambda pair: (any_copy or pair[1].kept != "delay", pair[1].taken_s)))
 
 
 def add_volumes(item: Item, shared: Callable[[], Mapping[str, Backup]]) -> None:

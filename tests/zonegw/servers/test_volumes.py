@@ -8,7 +8,7 @@ import pytest
 
 from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, backup, server
 from zonegw.servers.backups import Series
-from zonegw.servers.choice import Wanted, add_volumes, choose
+from zonegw.servers.choice import Wanted, add_volumes, choose, newest_of_volumes
 from zonegw.servers.cloud import Refused
 from zonegw.servers.description import VOLUMES, describe
 from zonegw.servers.details import Details
@@ -59,6 +59,15 @@ def test_the_plan_names_the_last_backup_with_volumes_after_a_run_without_them():
 def test_a_shared_volume_without_a_backup_is_lost():
     shared = Volume("shared", 1, multiattach=True, omitted="shared", saved_with="other")
     assert planned(night(0, [ROOT, shared, Volume("scratch", 1, omitted="excluded")])).lost_volumes == [shared]
+
+
+@pytest.mark.parametrize(("deleted", "taken"), [((), "data 1"), ((1,), "data 0"), ((0, 1), "data 1")])
+def test_a_shared_volume_is_found_after_the_server_that_saved_it_has_detached_it(deleted, taken):
+    nights = night(0), night(1), night(2, [ROOT])
+    for part in (part for day in deleted for part in nights[day]):
+        part.kept = "delay"
+    series = Series("demo", ID, [part for parts in nights for part in parts][::-1])
+    assert newest_of_volumes([series], Wanted("fra"), bool)["data"].id == taken
 
 
 def test_a_server_is_refused_with_an_unreadable_list_of_volumes_or_without_cinder():

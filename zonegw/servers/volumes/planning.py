@@ -55,8 +55,8 @@ def planned_for(point: Sequence[Backup], shared: Callable[[], Mapping[str, Backu
     own, planned = held_by(point), []
     for volume in point[0].volumes():
         is_shared = volume.multiattach and volume.omitted in (None, "shared") and not volume.is_root
-        if backup := (shared().get(volume.id) if is_shared else None) or own.get(volume.id):
-            planned.append(Planned(volume, backup))
+        if found := list(filter(None, [own.get(volume.id), shared().get(volume.id) if is_shared else None])):
+            planned.append(Planned(volume, max(found, key=lambda backup: backup.taken_s)))
     return planned
 
 

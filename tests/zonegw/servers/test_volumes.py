@@ -16,6 +16,7 @@ from zonegw.servers.new_point import NewPoint
 from zonegw.servers.retention import Policy
 from zonegw.servers.rotation import OwnBackups, to_delete
 from zonegw.servers.volumes.attached import why_not
+from zonegw.servers.volumes.creating import surviving_originals
 from zonegw.servers.volumes.planning import VolumeOffer
 from zonegw.servers.volumes.records import Volume
 from zonegw.servers.volumes.saving import why_unsupported
@@ -84,6 +85,14 @@ def test_a_shared_volume_can_t_be_mapped_to_the_default_type():
     volumes = planned(night(0, [ROOT, Volume("shared", 1, type="many", multiattach=True)])).volumes
     (missing,) = offer.match(volumes, {"many": ""})
     assert "multiattach: map 'many'" in missing
+
+
+def test_a_return_to_the_first_zone_names_the_volumes_that_have_survived_there():
+    volumes = planned(night(0, [ROOT, Volume("data", 1, ancestor="original")])).volumes
+    metadata = {"original": {}, "other": {}, "new": {"zonegw_disk_id": "original", "zonegw_restored_from": "data"}}
+    existing = [{"id": key, "status": "available", "metadata": metadata[key]} for key in metadata]
+    (note,) = surviving_originals(volumes, existing)
+    assert "volume original still exists" in note
 
 
 def test_the_volumes_survive_details_that_are_too_large():

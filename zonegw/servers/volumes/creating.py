@@ -5,7 +5,7 @@ properties until just before Nova gets it. So no guest has written to a volume t
 no other.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from raftreg.service.server_description import DESCRIBED
@@ -28,6 +28,15 @@ def _is_unused(shown: Document) -> bool:
     is_new = shown["status"] == "available" and DESCRIBED in records.image_properties(shown)
     has_failed = shown["status"] == "error" and not shown.get("volume_image_metadata", {}).get("image_id")
     return UNFINISHED in shown["metadata"] and (is_new or has_failed or shown["status"] in _FILLING)
+
+
+def surviving_originals(volumes: Sequence[Planned], existing: Sequence[Document]) -> Iterator[str]:
+    """Yield a note on each volume that its server has left in this zone. The new one gets the same name."""
+    for old in (volume.old for volume in volumes):
+        for row in existing:
+            is_related = old.disk_id in (row["id"], row["metadata"].get(DISK_ID))
+            if is_related and row["metadata"].get(SOURCE) != old.id and row["status"] != "deleting":
+                yield f"its former volume {row['id']} still exists here: the server gets a new one from the backup"
 
 
 def drilled_volumes(cloud: Cloud) -> list[Document]:
@@ -59,6 +68,7 @@ class VolumeCreator:
                 self.remove(row["id"])
             elif row["id"] not in ids and not row["attachments"]:
                 notes.append(f"volume {row['id']} is left from an earlier restore: delete it if it is not needed")
+        notes += surviving_originals(volumes, cinder.volumes_of(self._cloud, self._project) if volumes else [])
         for place, volume in enumerate(volumes):
             old = volume.old
             metadata = old.metadata | {DISK_ID: old.disk_id, SOURCE: old.id, UNFINISHED: volume.backup.id}

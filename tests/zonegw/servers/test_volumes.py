@@ -16,7 +16,7 @@ from zonegw.servers.new_point import NewPoint
 from zonegw.servers.retention import Policy
 from zonegw.servers.rotation import OwnBackups, to_delete
 from zonegw.servers.volumes.attached import why_not
-from zonegw.servers.volumes.creating import surviving_originals
+from zonegw.servers.volumes.creating import VolumeCreator, surviving_originals
 from zonegw.servers.volumes.planning import VolumeOffer
 from zonegw.servers.volumes.records import Volume
 from zonegw.servers.volumes.saving import why_unsupported
@@ -93,6 +93,24 @@ def test_a_return_to_the_first_zone_names_the_volumes_that_have_survived_there()
     existing = [{"id": key, "status": "available", "metadata": metadata[key]} for key in metadata]
     (note,) = surviving_originals(volumes, existing)
     assert "volume original still exists" in note
+
+
+@pytest.mark.parametrize(("shown", "released"), [(None, ["attachments/stale"]), (server(status="BUILD"), [])])
+def test_a_repetition_releases_a_volume_that_nova_has_reserved_for_a_refused_server(monkeypatch, shown, released):
+    monkeypatch.setattr("zonegw.servers.volumes.creating._RESERVED_MAX_S", 0)
+    metadata, deleted = {"zonegw_restored_from": "root", "zonegw_restoring": "root 0"}, []
+    volume = {"id": "new", "user_id": "me", "status": "reserved", "metadata": metadata, "created_at": ""}
+    attachment = {"id": "stale", "volume_id": "new", "status": "reserved", "instance": ID}
+    cloud = SimpleNamespace(
+        user="me",
+        token_in=lambda *_, **__: "",
+        each=lambda *_, **__: [volume],
+        ask=lambda *_, **__: {"volume": volume, "attachments": [attachment]},
+        find=lambda _, path, *__: deleted.append(path),
+        server=lambda _: shown,
+    )
+    (mapping,) = VolumeCreator(cloud, "demo", 1, None).restore(planned(night(0, [ROOT])).volumes, [])
+    assert (mapping["uuid"], deleted) == ("new", released)
 
 
 def test_the_volumes_survive_details_that_are_too_large():

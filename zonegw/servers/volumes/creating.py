@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from raftreg.service.server_description import DESCRIBED
-from zonegw.servers.backups import lend
+from zonegw.servers.backups import is_nova_id, lend
 from zonegw.servers.cloud import CINDER, Cloud, Document, Refused
 from zonegw.servers.description import DRILL
 from zonegw.servers.volumes import cinder, records
@@ -18,6 +18,8 @@ from zonegw.servers.volumes.records import DISK_ID, SOURCE, UNFINISHED
 from zonegw.servers.work import ServerError, looks
 
 _FILLING = ("creating", "downloading")
+# Nova reserves the volumes of a new server before it shows the server.
+_RESERVED_MAX_S = 30
 
 
 class Unreadable(ServerError):
@@ -64,6 +66,8 @@ class VolumeCreator:
             usable = [row for row in found if volume.is_restored_as(row, self._cloud.user) and row["status"] != "error"]
             ids.append(min(usable, key=lambda row: (_is_unused(row), row["created_at"]))["id"] if usable else "")
         for row in found:
+            if row["status"] == "reserved" and UNFINISHED in row["metadata"]:
+                self._release(row["id"])
             if row["id"] not in ids and _is_unused(row):
                 self.remove(row["id"])
             elif row["id"] not in ids and not row["attachments"]:
@@ -105,6 +109,14 @@ class VolumeCreator:
             elif status not in (*_FILLING, "detaching", "deleting"):
                 raise ServerError(f"volume {volume} can't be deleted: it is {status}")
         raise ServerError(f"Cinder has not deleted volume {volume} within --timeout")
+
+    def _release(self, volume: str) -> None:
+        """Nova keeps the reservations of a server that it has refused, and no other server can get the volume."""
+        cloud = self._cloud
+        for row in cloud.ask(CINDER, "GET", "attachments", None, self._token, volume_id=volume)["attachments"]:
+            is_held = (row["volume_id"], row["status"]) == (volume, "reserved") and is_nova_id(row["instance"] or "")
+            if is_held and not any(cloud.server(row["instance"]) for _ in looks(_RESERVED_MAX_S)):
+                cloud.find(CINDER, f"attachments/{row['id']}", "DELETE", self._token)
 
     def _earlier(self, volumes: Sequence[Planned]) -> list[Document]:
         """Return what this user's restores have made of the volumes, from any backup."""

@@ -44,7 +44,10 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
         return f"its shared volumes are saved with server {verdict.awaited!r:.80}, which can't restore them in {there}"
     if group.state in ("volumes", "vtpm"):
         if newest and recovery_points.is_of_volumes(newest):
-            return "its data are not in the image, but in Cinder's volumes: use `zonegw server backup --volumes`"
+            return (
+                "this is a snapshot whose data are only in Cinder: back its server up with `zonegw server backup "
+                "--volumes`, and remove this line with `raftreg server forget`"
+            )
         return _LACKS[group.state]
     if finding and group.state in ("no_backup", "backup_failed", *EXEMPT):
         return _result(finding)

@@ -315,6 +315,7 @@ def test_snapshots_count_under_a_rule_and_those_of_volumes_are_never_safe(life):
     settle(life)
     states = {one["server"]: (one["state"], one["copy"]) for one in listed(life)}
     assert states == {"web": ("behind", None), life.image(volumes)["uuid"]: ("volumes", None)}
+    assert "`raftreg server forget`" in listed(life)[0]["reason"]
     assert replication.report(life.view, life.now_us)["rules"]["r"]["without_data"] == 1
 
 

@@ -184,6 +184,11 @@ def add_volumes(item: Item, shared: Callable[[], Mapping[str, Backup]]) -> None:
     for volume in item.lost_volumes:
         where = f"the recovery point of server {volume.saved_with}" if volume.saved_with else "its newest backup"
         notes.append(f"its {volume.title} is lost: {where} lacks it")
+    known = {volume.id for volume in item.had} | {*(item.description.volumes if item.description else ())}
+    newer = (backup.volumes() for backup in item.series.backups if backup.taken_s > item.backup.taken_s)
+    for volume in next(filter(None, newer), ()):
+        if volume.id not in known:
+            notes.append(f"its {volume.title} is not restored: it was attached after this backup")
     if not item.volumes and (item.lost_volumes or (item.description and item.description.volumes)):
         earlier = (backup for backup in item.series.backups if backup.taken_s < item.backup.taken_s)
         if point := next((backup.point for backup in earlier if backup.is_of_volume), None):

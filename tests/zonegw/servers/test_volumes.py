@@ -57,6 +57,10 @@ def test_the_plan_names_the_last_backup_with_volumes_after_a_run_without_them():
     assert f"try --at {night(0)[0].point}" in planned([*night(0), backup(1)]).outcome.notes[0]
 
 
+def test_the_plan_names_a_volume_that_only_an_incomplete_later_point_has():
+    assert "volume data is not restored" in planned(night(0, [ROOT]) + night(1)[:1]).outcome.notes[-1]
+
+
 def test_a_shared_volume_without_a_backup_is_lost():
     shared = Volume("shared", 1, multiattach=True, omitted="shared", saved_with="other")
     assert planned(night(0, [ROOT, shared, Volume("scratch", 1, omitted="excluded")])).lost_volumes == [shared]

@@ -104,6 +104,7 @@ def test_a_repetition_releases_a_volume_that_nova_has_reserved_for_a_refused_ser
     monkeypatch.setattr("zonegw.servers.volumes.creating._RESERVED_MAX_S", 0)
     metadata, deleted = {"zonegw_restored_from": "root", "zonegw_restoring": "root 0"}, []
     volume = {"id": "new", "user_id": "me", "status": "reserved", "metadata": metadata, "created_at": ""}
+    volume["attachments"] = []
     attachment = {"id": "stale", "volume_id": "new", "status": "reserved", "instance": ID}
     cloud = SimpleNamespace(
         user="me",
@@ -115,6 +116,16 @@ def test_a_repetition_releases_a_volume_that_nova_has_reserved_for_a_refused_ser
     )
     (mapping,) = VolumeCreator(cloud, "demo", 1, None).restore(planned(night(0, [ROOT])).volumes, [])
     assert (mapping["uuid"], deleted) == ("new", released)
+
+
+@pytest.mark.parametrize(("source", "count"), [("shared 0", 0), ("shared 1", 1)])
+def test_a_note_says_that_a_shared_volume_in_use_is_from_another_backup(source, count):
+    volume = {"id": "new", "user_id": "me", "status": "in-use", "attachments": [{}], "created_at": ""}
+    volume |= {"metadata": {"zonegw_restored_from": "shared"}, "volume_image_metadata": {"image_id": source}}
+    cloud = SimpleNamespace(user="me", each=lambda *_, **__: [volume], ask=lambda *_: {"volume": volume})
+    volumes, notes = planned(night(0, [ROOT, Volume("shared", 1, multiattach=True)])).volumes[1:], []
+    assert VolumeCreator(cloud, "demo", 1, None).restore(volumes, notes)[0]["uuid"] == "new"
+    assert len(notes) == count
 
 
 def test_the_volumes_survive_details_that_are_too_large():

@@ -65,6 +65,9 @@ class VolumeCreator:
         for volume in volumes:
             usable = [row for row in found if volume.is_restored_as(row, self._cloud.user) and row["status"] != "error"]
             ids.append(min(usable, key=lambda row: (_is_unused(row), row["created_at"]))["id"] if usable else "")
+            sources = [row.get("volume_image_metadata", {}).get("image_id") for row in usable if row["attachments"]]
+            if sources and volume.backup.id not in sources:
+                notes.append(f"it gets the shared volume {ids[-1]} as another server uses it, not as in this backup")
         for row in found:
             if row["status"] == "reserved" and UNFINISHED in row["metadata"]:
                 self._release(row["id"])

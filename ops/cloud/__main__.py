@@ -31,7 +31,7 @@ def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="make cloud ARGS=",
         description="Starts two zones with Keystone, Nova, Neutron, Cinder and qemu. A server is backed up through "
-        "outages, its zone burns, and its guest runs in the other zone with its data.",
+        "outages, its zone is lost, and its guest runs in the other zone with its data.",
     )
     made.add_argument("--stay", action="store_true", help="after the first backup, leave the cloud running to try it")
     made.add_argument(

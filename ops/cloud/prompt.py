@@ -50,7 +50,7 @@ def serve(cloud: Cloud) -> None:
         _TO_TRY.format(home=HOME, other=OTHER, server=SERVER, flavor=FLAVOR, **quoted), _COMMANDS, sep="\n", flush=True
     )
     actions: dict[str, tuple[Callable[[], None], str]] = {
-        "cut": (partial(cloud.cut, HOME), f"{HOME} is cut off."),
+        "cut": (partial(cloud.cut, HOME), f"{HOME} is partitioned."),
         "heal": (cloud.heal, "The links are healed."),
         "burn": (partial(cloud.burn, HOME), f"{HOME} is destroyed."),
     }

@@ -63,7 +63,7 @@ class Story:
         self._wait_for_copy("monday")
 
     def _back_up_without_store(self) -> None:
-        self._say(f"The data store of {HOME} is away when the next backup begins.")
+        self._say(f"The data store of {HOME} is unreachable when the next backup begins.")
         with self._store_away("tuesday"):
             self._home.begin_backup(SERVER, "tuesday")
         self._home.finish_backup(SERVER, "tuesday")
@@ -71,7 +71,7 @@ class Story:
         self._check_backups("monday", "tuesday")
 
     def _shelve_without_store(self) -> None:
-        self._say("It is away again when she shelves the server, whose disk Nova then deletes.")
+        self._say("It is unreachable again when she shelves the server, whose disk Nova then deletes.")
         before, image = self._home.report(SERVER), f"{SERVER}-shelved"
         with self._store_away(image):
             self._home.openstack(f"server shelve {SERVER}")
@@ -81,7 +81,7 @@ class Story:
         self._check_data(self._home.report(SERVER), before)
 
     def _cut(self) -> None:
-        self._say(f"{HOME} is cut off from the registry and from {OTHER}.")
+        self._say(f"{HOME} is partitioned from the registry and from {OTHER}.")
         self._cloud.cut(HOME)
         self._cloud.wait_state(HOME, "degraded")
 
@@ -174,7 +174,7 @@ class Story:
 
     def _show_report(self) -> None:
         until("the report's sums", lambda: self._cloud.report().get("sums", {}).get("applying") is False)
-        self._say("  The operator asks which servers would come back:")
+        self._say("  The operator asks which servers are recoverable:")
         self._say("  $ raftreg server list")
         for line in self._cloud.raftreg("server list").splitlines():
             self._say(f"  {line}")

@@ -82,7 +82,9 @@ _APPLYING = "A change has not reached all servers yet: this is not complete."
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "server", "which servers come back if their zone burns, and from when", _EXAMPLES)
+    verbs = add_noun(
+        commands, "server", "which servers are recoverable after a zone loss, and their recovery points", _EXAMPLES
+    )
     listing = add_command(verbs, "list", "the servers, the least protected first", _list, description=_LIST)
     _add_filters(listing)
     listing.add_argument("--max-age", type=_age_s, metavar="TIME", help="for the exit status: 36h, 2d")
@@ -289,9 +291,9 @@ def _show(arguments: argparse.Namespace) -> int:
     for one in servers:
         copy, drill = one["copy"], one["drill"]
         fields: dict[str, Any] = {name: value for name, value in one.items() if name in _FIELDS}
-        fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
+        fields["recovery point"] = "none" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
         if copy is not None and not one["restorable"]:
-            fields["comes back from"] += (
+            fields["recovery point"] += (
                 ", but a restore leaves it out" if one["state"] == "deleted" else ", but not now"
             )
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])

@@ -29,7 +29,7 @@ def test_the_printed_commands_work_and_ctrl_c_leaves_nothing(tmp_path):
 
         assert "booted at record 0" in run(lines[0])
         command.type("cut")
-        command.read_until("is cut off.")
+        command.read_until("is partitioned.")
         run(lines[1])
         assert "tuesday" not in run(lines[2])
         command.type("heal")

@@ -61,7 +61,7 @@ def test_a_guest_comes_back_when_its_zone_burns_between_rotation_and_copy(cloud,
         assert now.booted_at <= after.wrote + 1
 
     shown = " ".join(cloud.raftreg(f"server show {server}", AT_RISK).split())
-    assert f"comes back from {monday} in {OTHER}" in shown
+    assert f"recovery point {monday} in {OTHER}" in shown
     until("the zone to notice the loss", lambda: abroad.finds(monday))
     boots_with_the_first_backup("restored", monday)
     assert "monday" not in listed(abroad)

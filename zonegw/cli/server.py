@@ -44,7 +44,7 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "server", "back up this zone's servers, or bring back those of another", _EXAMPLES)
+    verbs = add_noun(commands, "server", "back up this zone's servers, or restore those of another zone", _EXAMPLES)
     add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
     add("--volumes", action="store_true", help="also back up their Cinder volumes, boot and attached")
     add("--tag", action="append", default=[], help="only servers with this tag; if repeated, with all")
@@ -92,7 +92,7 @@ def add(commands: Commands) -> None:
     add("--availability-zone", metavar="NAME", help="for the new servers, if Nova serves several zones")
     add("--force", action="store_true", help="restore although the zone answers; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
-    text = f"with --drill: so many servers, by chance; default: {_DRILLED}, or all that are named"
+    text = f"with --drill: this many servers, picked at random; default: {_DRILLED}, or all that are named"
     add("--count", type=_count, metavar="N", help=text)
     text = "with --drill: the console of a guest that has booted matches it; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)

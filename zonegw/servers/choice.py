@@ -259,7 +259,7 @@ def _fit_for_nova(name: str) -> str:
 
 
 def _moment(time_s: float) -> str:
-    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M} UTC"
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def losses(description: Description, details: Details | None) -> Iterable[str]:

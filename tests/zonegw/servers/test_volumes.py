@@ -17,7 +17,7 @@ from zonegw.servers.retention import Policy
 from zonegw.servers.rotation import OwnBackups, to_delete
 from zonegw.servers.volumes.attached import why_not
 from zonegw.servers.volumes.creating import VolumeCreator, surviving_originals
-from zonegw.servers.volumes.planning import VolumeOffer
+from zonegw.servers.volumes.planning import Planned, VolumeOffer
 from zonegw.servers.volumes.records import Volume
 from zonegw.servers.volumes.saving import why_unsupported
 from zonegw.servers.volumes.temporary import LEASE_S, Temporaries, Temporary
@@ -179,3 +179,13 @@ def test_another_machine_s_snapshots_are_abandoned_only_after_their_lease(age_s,
     snapshot = Temporary("snapshot", name, ID, {"metadata": {"zonegw_renewed": str(MONDAY_S)}})
     clone = Temporary("volume", name, ID, {"created_at": "2000-01-01T00:00:00.000000"})
     assert bool(Temporaries(SimpleNamespace(now_s=lambda: MONDAY_S + age_s)).in_use([clone, snapshot])) == is_leased
+
+
+def test_an_unfinished_volume_is_reused_only_with_the_planned_type():
+    volume = Planned(Volume("old", 1), backup(0), "id", "fast")
+    metadata = {"zonegw_restored_from": "old", "zonegw_restoring": volume.backup.id}
+    shown = {"user_id": "operator", "status": "available", "metadata": metadata}
+    assert [volume.is_restored_as(shown | {"volume_type": name}, "operator") for name in ("fast", "slow")] == [
+        True,
+        False,
+    ]

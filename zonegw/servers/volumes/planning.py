@@ -23,6 +23,7 @@ class Planned:
     old: Volume
     backup: Backup
     type: str | None = None
+    type_name: str = ""
 
     @property
     def size(self) -> int:
@@ -35,7 +36,8 @@ class Planned:
         if shown["user_id"] != user or metadata.get(SOURCE) != self.old.id or "deleting" in status:
             return False
         is_shared = self.old.multiattach and shown["attachments"]
-        return bool(is_shared or metadata.get(UNFINISHED) == self.backup.id)
+        has_type = not self.type_name or shown["volume_type"] == self.type_name
+        return bool(is_shared or (has_type and metadata.get(UNFINISHED) == self.backup.id))
 
 
 def held_by(point: Sequence[Backup]) -> dict[str, Backup]:
@@ -65,7 +67,6 @@ class VolumeOffer:
 
     def __init__(self, cloud: Cloud, project: str) -> None:
         self._cloud, self._project, self._counted = cloud, project, set[str]()
-        self._type_names: dict[str | None, str] = {}
 
     @cached_property
     def _volumes(self) -> list[Document]:
@@ -107,7 +108,7 @@ class VolumeOffer:
             elif volume.old.multiattach and found["extra_specs"].get("multiattach") != "<is> True":
                 yield f"a volume type with multiattach, which {name!r} lacks"
             else:
-                volume.type, self._type_names[found["id"]] = found["id"], found["name"]
+                volume.type, volume.type_name = found["id"], found["name"]
 
     def needs(self, volumes: Iterable[Planned]) -> Quota:
         """Return the quota for the volumes that neither exist nor were counted for another server."""
@@ -115,6 +116,6 @@ class VolumeOffer:
         for volume in volumes:
             exists = any(volume.is_restored_as(shown, self._cloud.user) for shown in self._volumes)
             if not exists and volume.old.id not in self._counted:
-                needs += cinder.quota_for("volumes", volume.size, self._type_names.get(volume.type, ""))
+                needs += cinder.quota_for("volumes", volume.size, volume.type_name)
             self._counted.add(volume.old.id)
         return needs

@@ -153,7 +153,7 @@ class Fuzzer:
             "server_described": f"{server} 9999-01-01T00:00:00Z", "server_disk_id": "volume",
             "server_point": f"{server} {self.random.choice((1970, 2001, 2001, 9999))}-01-01T00:00:00Z",
             "server_disk": self.random.choice(("1/1", "1/2", "1/2", "2/2", "2/2", "3/2")),
-            "server_shares": self.random.choice((*SERVERS, "x " * 20)),
+            "server_shares": self.random.choice((*(f"{other}/volume" for other in SERVERS), server, "x " * 20)),
         }  # fmt: skip
         return {"image_type": "backup", "instance_uuid": server} | (disk if self.maybe(0.6) else {})
 

@@ -11,7 +11,7 @@ and the registry keeps the disks of a recovery point together.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
 
 from raftreg.service import server_description
@@ -28,13 +28,15 @@ DISK_BYTES = "server_disk_bytes"
 QUIESCED = "server_quiesced"
 """In the root disk: `true` if the guest's file systems were frozen for the snapshots, else `false`."""
 SHARES = "server_shares"
-"""In the root disk: the IDs of the project's servers whose backups hold its shared volumes, separated by spaces."""
+"""In the root disk: which servers of the project have its shared volumes in their backups. See `shares_value`."""
 SHARES_MAX = 16
 """A server that names more is not safe."""
 DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
 TEMPORARY = {"image_type": "temporary"}
 """The metadata for Nova's `createImage` that keep its empty image out of the report, also if the run is killed."""
 
+# Nova takes 255 characters in a property, and the disks of one server differ in fewer than these.
+_DISK_ID_CHARS = 8
 _STATED = re.compile("([0-9]{1,19}) [0-9a-f]{16}")
 
 
@@ -66,9 +68,22 @@ def lineage(properties: Mapping[str, str]) -> str | None:
     return f"disk {properties[DISK_ID]}" if server and properties.get(DISK_ID) else server
 
 
-def shares_in(properties: Mapping[str, str]) -> list[str]:
-    """Return the servers in SHARES. Beyond SHARES_MAX, the last item is the rest of the value."""
-    return properties.get(SHARES, "").split(maxsplit=SHARES_MAX)
+def shares_value(held: Iterable[tuple[str, str]]) -> str:
+    """Return the value of SHARES for pairs of a server and a DISK_ID, such as `SERVER/DISK/DISK SERVER/DISK`."""
+    items: dict[str, str] = {}
+    for server, disk_id in sorted(held):
+        items[server] = f"{items.get(server, server)}/{disk_id[:_DISK_ID_CHARS]}"
+    return " ".join(items.values())
+
+
+def shares_in(properties: Mapping[str, str]) -> dict[str, str]:
+    """Return the disks in SHARES by server, for `holds`. Beyond SHARES_MAX, the last item has the rest of the value."""
+    return dict(item.partition("/")[::2] for item in properties.get(SHARES, "").split(maxsplit=SHARES_MAX))
+
+
+def holds(point: Iterable[Mapping[str, str]], disks: str) -> bool:
+    """Whether the images with these properties include all of the disks."""
+    return {*disks.split("/")} <= {properties.get(DISK_ID, "")[:_DISK_ID_CHARS] for properties in point} - {""}
 
 
 def was_quiesced(properties: Mapping[str, str], created_s: float) -> bool | None:

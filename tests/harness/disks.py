@@ -8,5 +8,5 @@ def disk_properties(server, disk, count, taken_s, now_s):
     return {
         "image_type": "backup", "instance_uuid": server, "server_disk": f"{disk}/{count}",
         "server_point": described(server, taken_s), "server_described": described(server, now_s),
-        "server_disk_id": f"{server} {disk}",
+        "server_disk_id": f"{disk}-{server}",
     }  # fmt: skip

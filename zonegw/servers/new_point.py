@@ -8,7 +8,7 @@ from raftreg.service.server_description import BUILT_FROM, DESCRIBED, NAME
 from zonegw.servers.cloud import GATEWAY, NOVA, Cloud, Document, Refused
 from zonegw.servers.description import Description, properties_of
 from zonegw.servers.details import FORMAT, Details, fitting_pieces
-from zonegw.servers.volumes.records import Volume
+from zonegw.servers.volumes.records import Volume, shares_of
 from zonegw.servers.work import ServerError
 
 # Nova's own rotation counts unfinished images as backups, and also runs after some failures.
@@ -52,7 +52,7 @@ class NewPoint:
             raise ServerError("the list of its volumes is too large for a backup: shorten their names")
         self._description.details = FORMAT, len(pieces)
         own[server_disks.QUIESCED] = str(self.is_quiesced).lower()
-        own[server_disks.SHARES] = " ".join(sorted({part.saved_with for part in self.volumes if part.saved_with}))
+        own[server_disks.SHARES] = shares_of(self.volumes)
         own[BUILT_FROM] = "" if volume else server["image"]["id"]
         return own | properties_of(server["id"], server["name"], self._description, self._cloud.now_s()) | pieces
 

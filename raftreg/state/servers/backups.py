@@ -65,7 +65,9 @@ def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> Backup
         return accepted
     is_temporary = server_disks.TEMPORARY.items() <= image["properties"].items()
     is_stray_volume = "point" not in accepted and server_disks.size_in(image["properties"]) is not None
-    if is_temporary or is_stray_volume or uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
+    # The nightly run reports the server itself, so a snapshot of its volumes need not stand for it.
+    has_runs = recovery_points.is_of_volumes(image) and ctx.get(rows.RUNS + (image["home_zone"] or "").encode())
+    if is_temporary or is_stray_volume or has_runs or uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
         return {"server": "", "project": None}
     # Nova creates such a backup as shared. A member of the owner's project could share another one during its upload.
     is_own = actor.get("project") == image["owner"] and "visibility" not in image["attribute_versions"]

@@ -51,12 +51,13 @@ class Verdict(NamedTuple):
     awaited: str | None = None
 
     @property
-    def shares(self) -> dict[bytes, str]:
-        """The servers that hold the shared volumes of the recovery point, by their keys."""
+    def shares(self) -> dict[bytes, tuple[str, str]]:
+        """By key, each server that holds shared volumes of the recovery point, with those disks."""
         root = self.point[0] if self.point else None
         if root is None or not server_description.is_current(root["properties"], root["created_at"] / 1e6):
             return {}
-        return {rows.key_of((server, self.server[1])): server for server in server_disks.shares_in(root["properties"])}
+        held = server_disks.shares_in(root["properties"])
+        return {rows.key_of((server, self.server[1])): (server, disks) for server, disks in held.items()}
 
     @property
     def is_unfinished(self) -> bool:
@@ -114,22 +115,21 @@ def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bo
     verdict = alone = _judge_alone(view, level, row, can_read)
     if level < recovery_points.LEVEL or alone.group.state not in ("safe", "behind"):
         return alone
-    for key, server in alone.shares.items():
+    for key, (server, disks) in alone.shares.items():
         other = rows.read(view, key)
         holder = _judge_alone(view, level, other, can_read) if other.has_data else None
-        zones = [zone for zone in verdict.group.holders if holder and _restores_volumes(holder, alone.group.zone, zone)]
-        if holder is None or not zones:
+        zones = [zone for zone in verdict.group.holders if holder and _is_restorable(holder, alone.group.zone, zone)]
+        if not (holder and zones and server_disks.holds((image["properties"] for image in holder.point), disks)):
             return alone._replace(group=alone.group._replace(state="volumes"), awaited=server)
         group = verdict.group._replace(holders=zones)
         verdict = verdict._replace(group=group, taken_us=min(verdict.taken_us, holder.taken_us))
     return verdict
 
 
-def _restores_volumes(verdict: Verdict, source: str | None, target: str) -> bool:
+def _is_restorable(verdict: Verdict, source: str | None, target: str) -> bool:
     group = verdict.group
-    has_volume = any(image["properties"].get(server_disks.DISK_ID) for image in verdict.point)
     is_restored = group.state not in ("deleted", "drill_failed", "owner_unknown")
-    return has_volume and is_restored and group.zone == source and target in group.holders
+    return is_restored and group.zone == source and target in group.holders
 
 
 def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from raftreg.service.server_disks import TEMPORARY, stated_size
+from raftreg.service.server_disks import TEMPORARY, shares_value, stated_size
 from raftreg.state.servers import changes, standing
 from tests.harness.disks import disk_properties
 from tests.harness.seeds import SEED
@@ -152,6 +152,22 @@ def test_no_other_image_joins_or_replaces_a_recovery_point(life):
     assert (states(life), restores_from(life, root), the_server(life)["disks"]) == (["safe"], True, before)
 
 
+def test_a_snapshot_of_volumes_is_no_server_once_its_zone_has_nightly_runs(life):
+    night(life, 1)
+    finding(life, "web", "backed_up", last_run=life.now_us)
+    for inherited in ("", "web"):
+        backup(life, inherited, size=0, properties={"image_type": "", "block_device_mapping": "[]"})
+    assert states(life) == ["safe"]
+
+
+def test_a_server_is_not_safe_once_the_other_server_no_longer_saves_one_of_its_shared_volumes(life):
+    night(life, 3, server="db")
+    night(life, 1, server_shares=shares_value([("db", "3-db"), ("db", "2-db")]))
+    assert states(life) == ["safe", "safe"]
+    night(life, 2, server="db")
+    assert {server["server"]: server["state"] for server in listed(life)} == {"web": "volumes", "db": "safe"}
+
+
 @pytest.mark.parametrize("at_once", [16, 0])
 def test_a_server_is_safe_only_with_the_backups_that_hold_its_shared_volume(life, monkeypatch, at_once):
     def web():
@@ -161,8 +177,8 @@ def test_a_server_is_safe_only_with_the_backups_that_hold_its_shared_volume(life
     monkeypatch.setattr(changes, "_DEPENDENTS_MAX", at_once)
     life.ok(rule(**BACKUPS | {"to_zones": ["ams", "lon"]}))
     backup(life, "db", to=["ams"])  # without volumes
-    holder = night(life, 2, server="db", copied=[1], server_shares="web")
-    own = night(life, 1, to=["ams", "lon"], server_shares="db")
+    holder = night(life, 2, server="db", copied=[1], server_shares="web/1-web")
+    own = night(life, 1, to=["ams", "lon"], server_shares="db/2-db")
     assert (web()["state"], "server 'db'" in web()["reason"]) == ("volumes", True)
     life.ok(copy(holder[1], "ams"))
     assert (web()["state"], web()["copy"]["zones"], web()["age_s"] // 3600) == ("safe", ["ams"], 3)

@@ -11,8 +11,8 @@ from zonegw.servers.volumes import records
 from zonegw.servers.volumes.records import Volume
 from zonegw.servers.work import ServerError
 
-# So many IDs fit into a property that Nova takes. The server saves its further shared volumes itself.
-_HOLDERS_MAX = 6
+# With one more item, this still fits into a property that Nova takes. A server saves further shared volumes itself.
+_SHARES_CHARS_MAX = 200
 # Cinder shows the first two among the user's metadata.
 _NOT_THE_USERS = ("readonly", "attached_mode", records.DISK_ID, records.SOURCE, records.UNFINISHED)
 
@@ -31,8 +31,8 @@ class Attached:
         """Return the server's volumes in the order of their devices, the root volume first."""
         volumes: list[Volume] = []
         for volume, shown in self._read(server):
-            holders = {other.saved_with for other in volumes if other.saved_with}
-            if volume.multiattach and not (volume.omitted or volume.is_root) and len(holders) < _HOLDERS_MAX:
+            fits = len(records.shares_of(volumes)) <= _SHARES_CHARS_MAX
+            if volume.multiattach and not (volume.omitted or volume.is_root) and fits:
                 volume.saved_with = self._other_holder(server, shown)
                 volume.omitted = "shared" if volume.saved_with else None
             if volume.disk_id in {other.disk_id for other in volumes}:  # a tenant has copied the metadata

@@ -1,10 +1,12 @@
 """What a backup records of each volume of its server. Tenants can edit it, so no right depends on it."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import msgspec
+
+from raftreg.service.server_disks import shares_value
 
 GIB = 1 << 30
 DISK_ID, SOURCE, UNFINISHED = "zonegw_disk_id", "zonegw_restored_from", "zonegw_restoring"
@@ -59,6 +61,10 @@ class Volume(msgspec.Struct, omit_defaults=True):
     def row(self, backup: str | None) -> dict[str, str | int | None]:
         """Return its entry in the output of --json."""
         return {"id": self.id, "name": self.name, "size": self.size, "backup": backup, "omitted": self.omitted}
+
+
+def shares_of(volumes: Iterable[Volume]) -> str:
+    return shares_value((volume.saved_with, volume.disk_id) for volume in volumes if volume.saved_with)
 
 
 def image_properties(shown: Mapping[str, Mapping[str, str]]) -> dict[str, str]:

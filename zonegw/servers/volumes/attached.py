@@ -87,8 +87,8 @@ def record_of(server: Document, attachment: Document, shown: Document) -> Volume
     return Volume(
         id=shown["id"],
         size=shown["size"],
-        name=shown["name"] or "",
-        description=shown["description"] or "",
+        name=shown["name"],
+        description=shown["description"],
         type=shown["volume_type"] or "",
         device=device,
         bus={"vd": "virtio", "sd": "scsi", "hd": "ide"}.get(device[:2]),

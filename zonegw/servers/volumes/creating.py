@@ -131,12 +131,12 @@ class VolumeCreator:
                 self.remove(row["id"])
         return [row for row in own if row["status"] != "deleting"]
 
-    def _create(self, volume: Planned, name: str, metadata: dict[str, str]) -> str:
+    def _create(self, volume: Planned, name: str | None, metadata: dict[str, str]) -> str:
         lend(self._cloud, volume.backup)
         fields = {"imageRef": volume.backup.id, "size": volume.size, "name": name, "metadata": metadata}
         fields |= {"description": volume.old.description, "volume_type": volume.type}
         fields["availability_zone"] = self._availability_zone()
-        request = {"volume": {key: value for key, value in fields.items() if value}}
+        request = {"volume": {key: value for key, value in fields.items() if value is not None}}
         return str(self._cloud.ask(CINDER, "POST", "volumes", request, self._token)["volume"]["id"])
 
     def _availability_zone(self) -> str | None:

@@ -28,8 +28,8 @@ class Volume(msgspec.Struct, omit_defaults=True):
 
     id: str
     size: int
-    name: str = ""
-    description: str = ""
+    name: str | None = None
+    description: str | None = None
     type: str = ""
     device: str = ""
     bus: str | None = None

@@ -37,7 +37,7 @@ from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
 from zonegw.database.decoded import text_of
-from zonegw.errors import UnsupportedMediaType
+from zonegw.errors import NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page
 from zonegw.images.query import parse_query
@@ -155,7 +155,10 @@ class ImagesV2:
 
     async def locations(self, request: web.Request) -> web.Response:
         """Where the data are, for services that read them directly: Cinder asks for each volume from an image."""
-        image = self.images.find_bootable(identity(request), request.match_info["id"])
+        try:
+            image = self.images.find_bootable(identity(request), request.match_info["id"])
+        except NotFound:  # it may be a retained copy that the caller can read
+            image = self.images.show(identity(request), request.match_info["id"])
         self.images.policy.require("fetch_image_location", identity(request), image)
         return json_response(self.data.by_reference(image))
 

@@ -50,6 +50,9 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
     assert await site.ams.status("POST", lend, user="root") == 204
     assert await site.ams.data(monday) == disk(0)
     assert await site.ams.status("GET", monday["self"], user="bob") == 404
+    # Cinder goes on after a 403 here, and fails after a 404.
+    locations = f"{monday['self']}/locations"
+    assert [await site.ams.status("GET", locations, user=user) for user in ("alice", "bob")] == [403, 404]
     assert ("day 0" in await site.ams.names(), site.trashed()) == (False, {monday["id"]: False})
     gateway = site.ams.gateway
     assert trash.readable(gateway.store.committed(), monday["id"], gateway.db.now_us() + 86_400_000_000) is None

@@ -49,6 +49,8 @@ class Plan:
     spare: bool = False
     volumes: bool = False
     networks: bool = True
+    rescopes: bool = False
+    """Keystone's default, which hardened clouds turn off. The commands of release 0.3.0 need it."""
 
 
 class Cloud:
@@ -87,7 +89,9 @@ class Cloud:
         stack.callback(self._database.process.kill)
         self._rabbit = _broker(base / "rabbitmq", stack)
         directories = {zone: base / zone / "keystone" for zone in ZONES}
-        self.identity = Identity(plan.keystones, directories, plan.token_life_s, self.cluster.links, stack)
+        self.identity = Identity(
+            plan.keystones, directories, plan.token_life_s, self.cluster.links, stack, rescopes=plan.rescopes
+        )
         self.novas: dict[str, Nova] = {}
         self.image_urls: dict[str, str] = {}
         for zone in ZONES:

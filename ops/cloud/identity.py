@@ -36,7 +36,14 @@ class Identity:
     """`keystones` and `urls` have an entry for each zone. The processes end with `stack`."""
 
     def __init__(
-        self, way: Way, directories: Mapping[str, Path], token_life_s: int, links: Links, stack: ExitStack
+        self,
+        way: Way,
+        directories: Mapping[str, Path],
+        token_life_s: int,
+        links: Links,
+        stack: ExitStack,
+        *,
+        rescopes: bool,
     ) -> None:
         self.way, self._links = way, links
         *others, last = directories
@@ -46,8 +53,8 @@ class Identity:
         for keystone in self.own.values():
             stack.callback(keystone.release)
             stack.callback(keystone.stop)
-            with (keystone.directory / "keystone.conf").open("a") as file:  # as in a hardened cloud
-                file.write("[token]\nallow_rescope_scoped_token = false\n")
+            with (keystone.directory / "keystone.conf").open("a") as file:
+                file.write(f"[token]\nallow_rescope_scoped_token = {rescopes}\n")
         self.keystones = {zone: self.own.get(zone, self.own[last]) for zone in directories}
         self.urls = {zone: keystone.auth_url for zone, keystone in self.own.items()}
         if self.is_central:

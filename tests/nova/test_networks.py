@@ -29,7 +29,7 @@ WHOLE = f"{RESTORE} --create-networks --floating-ips"
 
 @pytest.fixture(scope="module")
 def plan():
-    return Plan(nova={"DEFAULT": {"compute_driver": "fake.FakeDriver"}})
+    return Plan(nova={"DEFAULT": {"compute_driver": "fake.FakeDriver"}}, rescopes=True)
 
 
 def share(user, kind, key, project):

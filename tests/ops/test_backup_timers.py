@@ -86,7 +86,6 @@ def kubernetes(tmp_path):
         yield [f"--kube-apiserver=https://{api.address}", f"--kube-token={token}", "--kube-insecure-skip-tls-verify"]
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.needs("curl", "etcd", "helm", "kube-apiserver", "openssl")
 def test_an_upgrade_of_the_chart_keeps_the_cronjob_s_choice_unless_the_values_have_one(tmp_path, kubernetes):

@@ -11,8 +11,8 @@ from chaos.checkout import ROOT
 
 pytestmark = pytest.mark.slow
 
-# These build the package and earlier releases, make up requests, or measure. No site has them.
-TOOLS = {"dpkg", "dpkg-deb", "git", "schemathesis", "wrk"}
+# These build the package and earlier releases, make up requests or data, or measure. No site has them.
+TOOLS = {"dpkg", "dpkg-deb", "git", "linux guest", "schemathesis", "wrk"}
 COLLECT = """
 import json, sys, pytest
 from tests.harness import needs

@@ -66,7 +66,7 @@ def further_costs(title: str, backups: Sequence[Backup]) -> list[Cost]:
     """Processor time and WAN traffic of backups that build on earlier ones."""
     size, link = statistics.fmean(one.size for one in backups), statistics.fmean(one.link_bytes for one in backups)
     return [
-        processor_cost(f"{title}: processor, upload", backups, lambda one: one.upload_s, UPLOAD_TO_DIGESTS_MAX),
-        processor_cost(f"{title}: processor, with the copy", backups, lambda one: one.both_s, WITH_COPY_TO_DIGESTS_MAX),
+        processor_cost(f"{title}: CPU, upload", backups, lambda one: one.upload_s, UPLOAD_TO_DIGESTS_MAX),
+        processor_cost(f"{title}: CPU, with the copy", backups, lambda one: one.both_s, WITH_COPY_TO_DIGESTS_MAX),
         Cost(f"{title}: WAN", mib(link), f"the image, {mib(size)}", link / size),
     ]

@@ -46,9 +46,7 @@ async def measure(figures: Figures, size_mib: int, turns: int, *, has_profile: b
             Cost(f"{_TITLE}: read from S3", mib(read), image, read / size, READ_TO_IMAGE_MAX),
             Cost(f"{_TITLE}: written to S3", mib(written), image, written / size),
             Cost(f"{_TITLE}: requests to S3", f"{rounded(traffic.requests.total() * GIB / size / turns)} per GiB"),
-            processor_cost(
-                "all new: processor, with the copy", [first], lambda one: one.both_s, ALL_NEW_TO_DIGESTS_MAX
-            ),
+            processor_cost("all new: CPU, with the copy", [first], lambda one: one.both_s, ALL_NEW_TO_DIGESTS_MAX),
             Cost("all new: requests to S3", f"{rounded(first.traffic.requests.total() * GIB / size)} per GiB"),
         )
         if has_profile:

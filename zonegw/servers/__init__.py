@@ -10,6 +10,8 @@ rotation      which images are the command's own backups
 retention     which recovery points are kept, and why
 findings      what the run reports to the registry
 describing    gathers what a backup says of its server
+lease         keeps two restores out of one project
+processes     whether another run was killed
 preparing     creates the networks of a plan
 key_pairs     gives a new server its key pair
 restoring     builds the servers of a plan; drills

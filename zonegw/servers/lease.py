@@ -5,24 +5,24 @@ Nova accepts two servers with the same port or volume, and the delete of the dup
 
 import os
 import re
-import secrets
 import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from urllib.parse import quote
 
+from zonegw.servers import processes
 from zonegw.servers.cloud import GATEWAY, Cloud, Refused
 from zonegw.servers.work import looks
 
 _RENEW_S = 5
-_RUN = re.compile(r"process (?P<pid>\d{1,9}) on (?P<host>.*) \(\w+\)")
+_RUN = re.compile(r"process (?P<pid>\d{1,9}) on .* \((?P<machine>\w+)\)")
 
 
 @contextmanager
 def restore_lease(cloud: Cloud, projects: Sequence[str], timeout_s: int, say: Callable[[str], None]) -> Iterator[None]:
     """Hold the lease of these projects, or of all if none is given. Raises RuntimeError after `timeout_s`."""
-    run, has_ended = f"process {os.getpid()} on {socket.gethostname()} ({secrets.token_hex(4)})", threading.Event()
+    run, has_ended = f"process {os.getpid()} on {socket.gethostname()} ({processes.machine()})", threading.Event()
 
     def holder() -> str:
         """A gateway of release 0.3.0, or one without a quorum, grants no lease. That must not prevent a restore."""
@@ -54,13 +54,8 @@ def restore_lease(cloud: Cloud, projects: Sequence[str], timeout_s: int, say: Ca
 
 
 def _was_killed(run: str) -> bool:
-    """The lease of a run on another host has to expire."""
-    if os.name == "posix" and (found := _RUN.fullmatch(run)) and found["host"] == socket.gethostname():
-        try:
-            os.kill(int(found["pid"]), 0)
-        except OSError as error:
-            return isinstance(error, ProcessLookupError)
-    return False
+    parts = _RUN.fullmatch(run)
+    return parts is not None and processes.has_ended(parts["machine"], int(parts["pid"]))
 
 
 def _release(cloud: Cloud, run: str) -> None:

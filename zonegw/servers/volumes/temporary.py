@@ -5,7 +5,6 @@ have the same name, which says which process uses them for which server. They ar
 Only its own machine can see that, so the process also renews a lease in the metadata of its snapshots.
 """
 
-import hashlib
 import os
 import re
 import secrets
@@ -14,10 +13,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
-from pathlib import Path
 
 from raftreg.service.server_disks import TEMPORARY
+from zonegw.servers import processes
 from zonegw.servers.cloud import CINDER, GATEWAY, Cloud, Document, Refused, seconds_of
 from zonegw.servers.volumes import cinder
 from zonegw.servers.volumes.cinder import Quota
@@ -50,24 +48,9 @@ class Temporary:
         return int(renewed) if renewed.isdecimal() else seconds_of(self.shown["created_at"])
 
 
-@cache
-def _machine() -> str:
-    """Equal for the processes that can see each other by their IDs."""
-    try:
-        identity = Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/self/ns/pid")
-    except OSError:
-        identity = secrets.token_hex()
-    return hashlib.sha256(identity.encode()).hexdigest()[:16]
-
-
 def _has_ended(name: str) -> bool:
-    """Whether the process of the name is known to have ended."""
-    if (parts := _NAME.fullmatch(name)) and parts["machine"] == _machine():
-        try:
-            os.kill(int(parts["pid"]), 0)
-        except OSError as error:
-            return isinstance(error, ProcessLookupError)
-    return False
+    parts = _NAME.fullmatch(name)
+    return parts is not None and processes.has_ended(parts["machine"], int(parts["pid"]))
 
 
 class Temporaries:
@@ -84,7 +67,7 @@ class Temporaries:
     @contextmanager
     def naming(self, server: str) -> Iterator[str]:
         """Yield a new name. After the block, all that has it is abandoned."""
-        name = f"zonegw-temporary.{server}.{_machine()}.{os.getpid()}.{secrets.token_hex(4)}"
+        name = f"zonegw-temporary.{server}.{processes.machine()}.{os.getpid()}.{secrets.token_hex(4)}"
         self._own[name] = True
         try:
             yield name

@@ -82,6 +82,18 @@ class Item:
         return [volume for volume in self.had if volume.omitted in (None, "shared") and volume.id not in restored]
 
     @property
+    def later_volumes(self) -> list[Volume]:
+        """Those that only a newer backup lists."""
+        known = {volume.id for volume in self.had} | {*(self.description.volumes if self.description else ())}
+        newer = (backup.volumes() for backup in self.series.backups if backup.taken_s > self.backup.taken_s)
+        return [volume for volume in next(filter(None, newer), ()) if volume.id not in known]
+
+    def lacks_data(self, wanted: Wanted) -> bool:
+        if wanted.at_s is None and any(volume.omitted != "excluded" for volume in self.later_volumes):
+            return True
+        return bool(self.lost_volumes or (self.description and self.description.has_data_elsewhere()))
+
+    @property
     def ancestors(self) -> list[str]:
         """The IDs of the servers from which the lost one was itself restored."""
         return list(filter(is_nova_id, self.description.ancestors if self.description else ()))[:_ANCESTORS_MAX]
@@ -184,11 +196,8 @@ def add_volumes(item: Item, shared: Callable[[], Mapping[str, Backup]]) -> None:
     for volume in item.lost_volumes:
         where = f"the recovery point of server {volume.saved_with}" if volume.saved_with else "its newest backup"
         notes.append(f"its {volume.title} is lost: {where} lacks it")
-    known = {volume.id for volume in item.had} | {*(item.description.volumes if item.description else ())}
-    newer = (backup.volumes() for backup in item.series.backups if backup.taken_s > item.backup.taken_s)
-    for volume in next(filter(None, newer), ()):
-        if volume.id not in known:
-            notes.append(f"its {volume.title} is not restored: it was attached after this backup")
+    for volume in item.later_volumes:
+        notes.append(f"its {volume.title} is not restored: it was attached after this backup")
     if not item.volumes and (item.lost_volumes or (item.description and item.description.volumes)):
         earlier = (backup for backup in item.series.backups if backup.taken_s < item.backup.taken_s)
         if point := next((backup.point for backup in earlier if backup.is_of_volume), None):

@@ -190,7 +190,7 @@ class Plan:
                     own, item.details = item.details, later_backups.applied_to(item.details, item.details_s)
                     item.later_exposures = list(added_exposures(own, item.details))
                 items.append(item)
-                if item.lost_volumes or (item.description and item.description.has_data_elsewhere()):
+                if item.lacks_data(self._wanted):
                     self.incomplete.append(outcome)
         try:
             if problem := cloud.why_unusable(project):

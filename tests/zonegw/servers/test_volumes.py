@@ -58,7 +58,9 @@ def test_the_plan_names_the_last_backup_with_volumes_after_a_run_without_them():
 
 
 def test_the_plan_names_a_volume_that_only_an_incomplete_later_point_has():
-    assert "volume data is not restored" in planned(night(0, [ROOT]) + night(1)[:1]).outcome.notes[-1]
+    item = planned(night(0, [ROOT]) + night(1)[:1])
+    assert "volume data is not restored" in item.outcome.notes[-1]
+    assert (item.lacks_data(Wanted("fra")), item.lacks_data(Wanted("fra", at_s=MONDAY_S))) == (True, False)
 
 
 def test_a_shared_volume_without_a_backup_is_lost():

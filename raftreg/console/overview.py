@@ -54,7 +54,7 @@ class Overview:
         statuses = {url: answer for url, answer in answers.items() if isinstance(answer, dict)}
         failures = {url: answer.message for url, answer in answers.items() if not isinstance(answer, dict)}
         if not statuses:
-            return f"no peer answers: {'; '.join(failures.values())}"
+            return f"no peer responds: {'; '.join(failures.values())}"
         url = max(statuses, key=lambda url: _authority(statuses[url]))
         best = statuses[url]
         names = {endpoint.url: endpoint.name for endpoint in self._registry.endpoints}
@@ -100,6 +100,6 @@ def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, 
             peer["status"] = {field: statuses[name][field] for field in _OF_PEER}
             peer["status"]["db_bytes"] = statuses[name]["db"]["used_bytes"]
         elif kind == "voter":
-            peer["failure"] = why.get(name, "it does not answer")
+            peer["failure"] = why.get(name, "it does not respond")
         peers.append(peer)
     return peers

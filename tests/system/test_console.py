@@ -112,11 +112,11 @@ async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Clus
     others = page.get_by_role("region", name="Peers", exact=True).locator(f'.card:not([data-key="{leader}"]) .badge')
     elected = expect(others.filter(has_text="leader")).to_have_count(1)
     await timed("a new leader", asyncio.to_thread(cluster.kill, leader), elected)
-    await expect(badge(page, "Peers", leader)).to_have_text("away")
+    await expect(badge(page, "Peers", leader)).to_have_text("unreachable")
     await expect(tile(page, "Voters")).to_have_text("2 of 3")
 
     await expect(badge(page, "Zones", "ams")).to_have_text("online")
-    silent = expect(badge(page, "Zones", "ams")).to_have_text("no contact")
+    silent = expect(badge(page, "Zones", "ams")).to_have_text("heartbeat late")
     await timed("a zone without contact", asyncio.to_thread(cluster.isolate, "ams"), silent)
     await expect(tile(ams, "State")).to_have_text("degraded")
     async with ImagesApi(cluster.zones["ams"]) as api:
@@ -151,7 +151,7 @@ async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_le
 
     fra, leader = await open_page(cluster.consoles["fra"]), await asyncio.to_thread(cluster.groups["fra"].wait_leader)
     await expect(badge(fra, "Gateways", leader)).to_have_text("leader")
-    away = expect(badge(fra, "Gateways", leader)).to_have_text("away")
+    away = expect(badge(fra, "Gateways", leader)).to_have_text("unreachable")
     await timed("a lost gateway", asyncio.to_thread(cluster.kill, leader), away)
     await expect(page.get_by_role("region", name="Zones", exact=True)).to_contain_text("2 of 3 gateways")
     await asyncio.to_thread(cluster.start_and_wait, leader)
@@ -285,7 +285,7 @@ async def test_a_rule_shows_its_missing_copies_and_what_they_cost(cluster: Clust
         await api.expect(204, "PUT", image["file"], data=b"data" * 2**16, headers=OCTETS)
         await registry.register_zone("empty")
         await registry.set_rule("twice", {"tags": ["twice"], "to_zones": ["empty"]})
-        await expect(badge(page, "Copies", "twice")).to_have_text("zone away")
+        await expect(badge(page, "Copies", "twice")).to_have_text("zone unreachable")
         await expect(bars).to_have_text(["Replicated0", "Missing1"])
         await registry.set_rule("twice", {"tags": ["twice"], "copies": 2})
         await expect(bars).to_contain_text(["Replicated1", "Missing0", "Copied256 KiB", "Sent"])

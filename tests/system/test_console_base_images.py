@@ -21,7 +21,7 @@ async def test_a_rollout_and_equal_names_show_and_names_stay_text(cloud):
     await client.report_holdings("fra", holding(debian, first, no_space=[second], fetching=[ubuntu], replaced=[ubuntu]))
     await cloud.says("warn", "Base images are missing in 1 zone")
     await expect(section).to_contain_text("predecessor in")
-    await expect(section.get_by_text("equal name")).to_have_count(2)
+    await expect(section.get_by_text("duplicate name")).to_have_count(2)
     await expect(section.locator("h3 bdi *")).to_have_count(0)
     await cloud.lease_ends("fra")
     await expect(section).to_contain_text("as they last reported: fra.")

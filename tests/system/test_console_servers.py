@@ -196,10 +196,10 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
     first = cloud.page.locator("#verdict-advice")
     await live_zones(cloud.client, "lon")
     await cloud.lease_ends("lon")
-    await expect(badge(cloud.page, "Zones", "lon")).to_have_text("away")
+    await expect(badge(cloud.page, "Zones", "lon")).to_have_text("unreachable")
     await cloud.rule_is("replicated")
     await cloud.client.set_rule("all", {"properties": {"image_type": "backup"}, "to_zones": ["fra"]})
-    await cloud.rule_is("zone away", "all")
+    await cloud.rule_is("zone unreachable", "all")
     await cloud.client.set_rule("all", None)
     await live_zones(cloud.client, "lon")
 
@@ -218,14 +218,15 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
         await cloud.rule_is("replicated")
         await cloud.lease_ends(zone)
         await cloud.says("bad", "1 server at risk: a zone is unreachable")
-        await expect(cloud.part("tbody")).to_contain_text(f"zone {zone} is away since")
-        await cloud.rule_is("zone away")
+        await expect(cloud.part("tbody")).to_contain_text(f"zone {zone} has been unreachable since")
+        await cloud.rule_is("zone unreachable")
+    await expect(cloud.part("tbody .badge")).to_have_text("zone unreachable")
     await cloud.looks_well("zone_away")
 
     while (await cloud.client.retire_zone("ams", "fra"))["retired"]["next_number"] is not None:
         pass
     await cloud.says("bad", "1 server of a retired zone")
-    await cloud.rule_is("ended")
+    await cloud.rule_is("source retired")
     await cloud.advises(first, "zonegw data undelete")
     await cloud.looks_well("zone_retired")
 
@@ -313,6 +314,6 @@ async def test_an_old_answer_does_not_stay_green_without_a_leader_or_a_peer(tmp_
         await cloud.looks_well("no_leader")
 
         await cloud.cluster.stop("a")
-        await expect(cloud.page.locator("#gone")).to_contain_text("no peer answers")
+        await expect(cloud.page.locator("#gone")).to_contain_text("no peer responds")
         await expect(cloud.page.locator("#board")).to_have_css("filter", "grayscale(1)")
         await cloud.looks_well("not_live")

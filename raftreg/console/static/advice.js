@@ -101,8 +101,8 @@ const ADVICE = {
   zone_retired: [
     "A server's zone is retired",
     "runbooks.md#serversatrisk",
-    "Restore the server in the other zone, from the backup that `raftreg server show ID` names.",
-    "If that is a deleted last copy, first run `zonegw data undelete UUID` in that zone.",
+    "Run `zonegw server restore --from ZONE` where its copy is. `raftreg server show ID` names the recovery point.",
+    "To boot from a deleted backup by hand, first run `zonegw data undelete UUID` in that zone.",
     "Then remove the old server from the report with `raftreg server forget ID`.",
   ],
   rule_ended: [
@@ -130,7 +130,7 @@ const ADVICE = {
     "`raftreg image distribution` lists the zones and their reasons. `zonegw status` in a zone has details.",
   ],
   equal_names: [
-    "Base images have equal names",
+    "Base images have duplicate names",
     "runbooks.md#baseimagenamesequal",
     "Clients refuse a name that several images have. `raftreg image distribution` lists their UUIDs.",
     "Rename, hide or delete all but one, and publish each image from one region only.",

@@ -50,7 +50,7 @@ export async function ask(path, { query = [], headers = {}, body } = {}) {
     if (!response || response.ok) throw new Failure(`${location.host} does not respond`, 0);
   }
   if (response.ok) return answer;
-  const message = answer?.error?.message ?? answer?.message ?? `${location.host} answered ${response.status}`;
+  const message = answer?.error?.message ?? answer?.message ?? `${location.host} returned ${response.status}`;
   throw new Failure(message, response.status);
 }
 

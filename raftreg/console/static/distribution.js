@@ -32,7 +32,7 @@ function sumsCard(sums, isCurrent) {
     ].filter(Boolean).join(" "),
     problems: [
       owing > 0 && [tone, `Base images are missing in ${counted(owing, "zone")}`, "base_images"],
-      equal > 0 && ["warn", `${count(equal)} base images have equal names`, "equal_names"],
+      equal > 0 && ["warn", `${count(equal)} base images have duplicate names`, "equal_names"],
     ].filter(Boolean),
   };
 }
@@ -42,7 +42,7 @@ function imageCard({ uuid, name, zones, held, lacking, predecessor, equal_name: 
   return {
     key: uuid,
     name: name || "(no name)",
-    badge: isEqual ? "equal name" : "incomplete",
+    badge: isEqual ? "duplicate name" : "incomplete",
     tone: isEqual ? "warn" : "lead",
     facts: groups.map(([reason, some]) => [REASONS[reason] ?? reason.replace("_", " "), listed(some)]),
     bars: [bar("Zones", held.count, zones, "lead")],

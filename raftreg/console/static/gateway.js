@@ -8,7 +8,7 @@ const ALL = { "X-Zonegw-Attributes": "all" };
 const STATES = {
   online: ["good"],
   "catching-up": ["warn", "is catching up with the registry"],
-  "no contact": ["warn", `has waited for the registry's response for more than ${LATE_S} s`],
+  "heartbeat late": ["warn", `has waited for the registry's response for more than ${LATE_S} s`],
   degraded: ["bad", "is partitioned from the registry: it queues writes, and its metadata may be old"],
   retired: ["bad", "is retired: it serves no images"],
 };
@@ -24,7 +24,7 @@ export async function overview() {
   const { zone, state: own, staleness_s: staleness, user, project, status } = await ask("zonegw/v1/overview");
   // The gateway itself waits longer before it gives the link up, since tenants notice that.
   const lateInS = ["online", "catching-up"].includes(own) ? LATE_S - (status?.heartbeat_unanswered_s ?? 0) : Infinity;
-  const state = lateInS < 0 ? "no contact" : own;
+  const state = lateInS < 0 ? "heartbeat late" : own;
   const [tone, trouble] =
     state === "online" && staleness > STALE_S
       ? ["warn", `lags behind the registry by more than ${STALE_S} s`]
@@ -67,7 +67,7 @@ function withStatus(board, status) {
       { label: "Queue", value: count(depth), note: oldest !== null && `oldest ${duration(oldest)}`, trend: depth },
       { label: "Parked", value: count(parked), tone: parked ? "warn" : null },
       {
-        label: "Runway",
+        label: "ID runway",
         value: duration(status.runway_s),
         note: counted(status.ids_on_hand, "number"),
         tone: status.ids_low ? "warn" : null,
@@ -110,7 +110,7 @@ function diskOf(name) {
 function gatewayCard(name, { votes, api, connected, behind, recovering }, group) {
   let [badge, tone, problem] = [votes ? "follower" : "learner", "good", null];
   if (name === group.leader) [badge, tone] = ["leader", "lead"];
-  else if (connected === false) [badge, tone, problem] = ["away", "bad", "is unreachable"];
+  else if (connected === false) [badge, tone, problem] = ["unreachable", "bad", "is unreachable"];
   else if (recovering) [badge, tone, problem] = ["recovering", "warn", "is recovering and has no vote yet"];
   else if (!group.leader || connected === null) [badge, tone] = ["unknown", "idle"];
   const [aside, facts] = api ? [null, diskOf(name)] : ["witness", []];

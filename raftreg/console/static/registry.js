@@ -90,9 +90,9 @@ function peerCard({ name, kind, connected, lag, status, failure }, leader) {
   const role = kind === "voter" ? status?.role : kind;
   let [badge, tone, problem] = [role, role === "leader" ? "lead" : "good", null];
   const isSeen = connected || name === leader;
-  if (failure && isSeen) [badge, tone, problem] = ["no answer", "warn", `is connected to other peers, but ${failure}`];
-  else if (failure) [badge, tone, problem] = ["away", "bad", "is unreachable"];
-  else if (connected === false) [badge, tone, problem] = ["cut off", "bad", "has no link to the leader"];
+  if (failure && isSeen) [badge, tone, problem] = ["no response", "warn", `is linked to other peers, but ${failure}`];
+  else if (failure) [badge, tone, problem] = ["unreachable", "bad", "is unreachable"];
+  else if (connected === false) [badge, tone, problem] = ["partitioned", "bad", "has no link to the leader"];
   else if (role === "recovering") [tone, problem] = ["warn", "is recovering and has no vote yet"];
   else if (role === "candidate") tone = "warn";
   return {
@@ -121,15 +121,15 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
       ["Staleness", duration(report.staleness_s)],
       ["Queue", count(report.queue_depth)],
       ["Parked", count(report.parked)],
-      ["Runway", report.runway_s === null ? `${count(report.ids_on_hand)} IDs` : duration(report.runway_s)],
+      ["ID runway", report.runway_s === null ? `${count(report.ids_on_hand)} IDs` : duration(report.runway_s)],
     ];
   }
   const lateInS = (report?.every_s ?? LATE_S) + LATE_S - silent;
   if (!live || lateInS < 0) {
-    const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease ended at ${moment(since / 1000)}`;
+    const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease expired at ${moment(since / 1000)}`;
     card.note = `${how}.${report ? " These are its last figures." : ""}`;
     card.problems = [["bad", `Zone ${zone} has no contact with the registry`, "zone_away"]];
-    return { ...card, badge: live ? "no contact" : "away", tone: "bad" };
+    return { ...card, badge: live ? "heartbeat late" : "unreachable", tone: "bad" };
   }
   card.lateInS = lateInS;
   if (problem) card.problems.push(["bad", `The copies in zone ${zone} don't count: ${problem}`, "unreadable"]);

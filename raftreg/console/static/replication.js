@@ -8,7 +8,7 @@ export function ruleCard(name, sums, { applying, isCurrent, zones }) {
   const hasEnded = rule.from_zones?.every((from) => isRetired(zones, from));
   const doubt = doubtOf(sums, hasEnded, zones);
   let [badge, tone] = images ? ["replicated", "good"] : ["no images", "idle"];
-  if (lags) [badge, tone] = ["lags", "warn"];
+  if (lags) [badge, tone] = ["lagging", "warn"];
   else if (doubt) [badge, tone] = [doubt.badge, "warn"];
   else if (!isCurrent) [badge, tone] = ["unknown", "idle"];
   else if (applying) [badge, tone] = ["applying", "lead"];
@@ -44,13 +44,13 @@ const isRetired = (zones, name) => zones.some(({ zone, retired }) => zone === na
 
 /** Why a rule's sums may flatter, if they do. */
 function doubtOf({ rule: { from_zones: from, to_zones: to }, without_data: empty }, hasEnded, zones) {
-  if (hasEnded) return { badge: "ended", note: "The zones that it copies from are retired." };
+  if (hasEnded) return { badge: "source retired", note: "The zones that it copies from are retired." };
   // A retired zone's copies go to its new home.
   const usesAny = !from || !to || to.some((name) => isRetired(zones, name));
   const used = zones.filter(({ zone, retired }) => !retired && (usesAny || from.includes(zone) || to.includes(zone)));
   const [failing, away] = [used.find((zone) => zone.problem), used.find((zone) => !zone.live)];
   if (away) {
-    return { badge: "zone away", note: `Zone ${away.zone} is unreachable: its images and copies are unknown.` };
+    return { badge: "zone unreachable", note: `Zone ${away.zone} is unreachable: its images and copies are unknown.` };
   }
   if (failing) return { badge: "unreadable", note: `The copies in zone ${failing.zone} may be unreadable.` };
   return empty > 0 ? { badge: "without data" } : null;
@@ -65,7 +65,7 @@ export function costCards(zones) {
   const [copied, sent] = [sum("copied_image_bytes"), sum("copied_link_bytes")];
   return [
     costCard("On disk", "Uploaded", uploaded, "Stored", stored, `In stores that deduplicate. ${from}`),
-    costCard("On the link", "Copied", copied, "Sent", sent, `All copies so far. ${from}`),
+    costCard("WAN traffic", "Copied", copied, "Sent", sent, `All copies so far. ${from}`),
   ].filter(Boolean);
 }
 

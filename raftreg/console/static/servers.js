@@ -25,7 +25,7 @@ const STATES = {
   deleted: ["idle"],
 };
 const stateOf = (state) => STATES[state] ?? ["warn", `at risk: ${state}`]; // of a later release
-const words = (state) => state.replaceAll("_", " ");
+const words = (state) => (state === "zone_away" ? "zone unreachable" : state.replaceAll("_", " "));
 
 /** {content, problems, fine} for the board; `fine` only if there are servers. */
 export function serversPart(activity, isCurrent) {
@@ -165,7 +165,7 @@ function ages({ ages: ranges, without_copy: none }) {
   rows.push(["none usable", none, "bad"]);
   const most = Math.max(1, ...rows.map(([, servers]) => servers));
   const bars = rows.map(([label, servers, tone]) => bar({ label, share: servers / most, value: count(servers), tone }));
-  return h("div", {}, h("h3", {}, "By the age of their copy"), h("dl", { class: "bars" }, bars));
+  return h("div", {}, h("h3", {}, "By recovery point age (RPO)"), h("dl", { class: "bars" }, bars));
 }
 
 function table(servers, time) {

@@ -30,7 +30,7 @@ _RESULTS = {
     "excluded": "the backup run of {} excluded it",
     "not_chosen": "the options of the backup run of {} did not choose it",
     "deleted": "it was deleted, but a restore would start it from its last copy; `raftreg server forget` ends that",
-    "unknown": "Nova did not know it at {}; if it is gone for good, delete its backups or run `raftreg server forget`",
+    "unknown": "Nova did not know it at {}; if it no longer exists, delete its backups or run `raftreg server forget`",
 }
 
 
@@ -57,7 +57,7 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
     if group.state == "owner_unknown":
         return f"its project can't log in to {there}; `zonegw status` there says why"
     if group.state == "drill_failed":
-        return "it did not come back in its last drill"
+        return "it failed its last drill"
     if group.state == "no_rule":
         by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
         return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)

@@ -73,7 +73,7 @@ class Report:
         if "retired" in zone:
             return "zone_retired", f"zone {name} is retired"
         if not zone["live"]:
-            return "zone_away", f"zone {name} is away since {reasons.moment(zone['since'])}"
+            return "zone_away", f"zone {name} has been unreachable since {reasons.moment(zone['since'])}"
         problem = rows.doubts_of(self._view, zone["zone"])["problem"]
         source = f"zone {name}" if problem == rows.NOT_COMPARED else f"zone {name} reports"
         return None if problem is None else ("unreadable", f"{source}: {problem}")

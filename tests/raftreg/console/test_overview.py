@@ -153,7 +153,7 @@ async def test_the_local_console_reads_for_the_holder_of_its_token_and_never_wri
 
         async def says_that_all_are_gone() -> bool:
             async with http.get(f"{wire.PREFIX}/overview", headers=own) as answer:
-                return answer.status == 503 and "no peer answers" in await answer.text()
+                return answer.status == 503 and "no peer responds" in await answer.text()
 
         await until(says_that_all_are_gone)
 

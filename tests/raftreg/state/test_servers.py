@@ -259,7 +259,7 @@ def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
         assert states() == {("safe", True)}
         life.ok(lease(zone, False))
         assert states() == {("zone_away", restorable)}
-        assert f"zone {zone} is away since 2" in listed(life, states=["zone_away"])[0]["reason"]
+        assert f"zone {zone} has been unreachable since 2" in listed(life, states=["zone_away"])[0]["reason"]
         life.ok(lease(zone))
 
 

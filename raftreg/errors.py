@@ -141,7 +141,7 @@ class SessionFenced(Conflict):
 
 
 class WritesLost(Conflict):
-    """This registry lacks writes of a gateway that it acknowledged in the same epoch: its disks were put back."""
+    """This registry lacks writes of a gateway that it acknowledged in the same epoch: its disks were rolled back."""
 
     code = "writes_lost"
 
@@ -177,7 +177,7 @@ class LevelNotInForce(Conflict):
 
 
 class LevelHeldBack(Conflict):
-    """The feature level cannot be raised yet; `by` lists the processes that do not support it or are away."""
+    """The feature level cannot be raised yet; `by` lists the processes that do not support it or are unreachable."""
 
     code = "level_held_back"
 
@@ -293,7 +293,7 @@ class TransferFailed(Unavailable):
 
 
 class HomeZoneAway(Unavailable):
-    """The home zone of the image is cut off, and meanwhile only this zone may change the image."""
+    """The home zone of the image is partitioned, and meanwhile only that zone may change the image."""
 
     code = "home_zone_away"
 
@@ -322,7 +322,7 @@ class OutcomeUnknown(Indefinite):
 
 
 class Unreachable(Indefinite):
-    """No endpoint answered in time, or the connection broke after the request was sent."""
+    """No endpoint responded in time, or the connection broke after the request was sent."""
 
     code = "unreachable"
     http_status = 503

@@ -159,11 +159,11 @@ class LeaseLost(Unavailable):
     code = "lease_lost"
 
     def __init__(self) -> None:
-        super().__init__("the upload was discarded, because its gateway was cut off from the others; send it again")
+        super().__init__("the upload was discarded, because its gateway was partitioned from the others; send it again")
 
 
 class DiskDamaged(Unavailable):
-    """A row is damaged on the disk of this gateway, and the others of its group have it."""
+    """A row is corrupt on this gateway's disk. The other gateways of its group have the row."""
 
     definite = False  # the row may be read for the answer to a write
 
@@ -173,7 +173,7 @@ class DiskDamaged(Unavailable):
 
 
 class ZoneRetired(Unavailable):
-    """This zone has ended for good. The client must use another one."""
+    """This zone is retired. The client must use another zone."""
 
     code = "zone_retired"
 
@@ -188,7 +188,7 @@ class DataUnavailable(Unavailable):
 
 
 class StoreAway(DataUnavailable):
-    """A data store is missing or does not answer. Unlike a wrong setting, that may pass by itself."""
+    """A data store is missing or does not respond. Unlike a wrong setting, this may be temporary."""
 
 
 class GatewaysAway(DataUnavailable):
@@ -200,7 +200,7 @@ class ZoneDown(DataUnavailable):
 
 
 class ZoneAway(ZoneDown):
-    """The zone did not answer in time. Another zone with a copy is tried before this one is asked again."""
+    """The zone did not respond in time. Another zone with a copy is tried before this one is asked again."""
 
 
 class StorageFull(GatewayError):
@@ -211,7 +211,7 @@ class StorageFull(GatewayError):
 
 
 class OutcomeUnknown(GatewayError):
-    """The write is queued, but the registry did not answer in time; or the leader of a group changed during it."""
+    """The write is queued, but the registry did not respond in time; or the leader of a group changed during it."""
 
     code = "outcome_unknown"
     http_status = 504

@@ -31,9 +31,9 @@ The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
 """
 _COMMANDS = f"""Type here:
 
-  cut     cuts {HOME} off from the registry and from {OTHER}
-  heal    undoes that
-  burn    destroys {HOME} for good
+  cut     partitions {HOME} from the registry and from {OTHER}
+  heal    ends the partition
+  burn    destroys {HOME} permanently
   stop    stops the cloud, as Ctrl-C does
 """
 

@@ -155,7 +155,7 @@ class Story:
 
     def _check_upload(self, name: str) -> None:
         check(not self._home.nova.repeated_uploads(), f"Nova had to repeat the upload of {name}")
-        self._say(f"  {name} is whole, with {self._home.check_whole(name)} bytes, at Nova's first attempt.")
+        self._say(f"  {name} is complete, with {self._home.check_whole(name)} bytes, at Nova's first attempt.")
 
     def _check_backups(self, *names: str) -> None:
         found = self._home.backups(SERVER)

@@ -106,18 +106,19 @@ def _errors() -> Iterator[str]:
             further -= {kind.code for kind in kinds}
             messages = dict(reversed(list(_messages())))
             yield "These codes have no exception of their own. The client raises the general one for the HTTP status."
-            yield table(
-                ("code", "example message"), ((f"`{code}`", messages.get(code, "")) for code in sorted(further))
-            )
+            examples = ((f"`{code}`", messages[code]) for code in sorted(further))
+            yield table(("code", "meaning or example message"), examples)
 
 
 def _messages() -> Iterator[tuple[str, str]]:
-    """Code and message of each `Refused(CODE, MESSAGE)` and `Error(MESSAGE, code=CODE)` in the registry's source."""
+    """Code and text of each `Refused(CODE, MESSAGE)`, `Error(MESSAGE, code=CODE)` and error class of the registry."""
     sources = (file.read_text(encoding="utf-8") for file in sorted((ROOT / "raftreg").rglob("*.py")))
     for node in (
-        node for text in sources if re.search(r'Refused\(|code="', text) for node in ast.walk(ast.parse(text))
+        node for text in sources if re.search(r'Refused\(|code ?= ?"', text) for node in ast.walk(ast.parse(text))
     ):
         match node:
+            case ast.ClassDef(body=[_, ast.Assign([ast.Name("code")], ast.Constant(code)), *_]):
+                yield str(code), prose(ast.get_docstring(node))
             case (
                 ast.Call(func=ast.Name("Refused"), args=[ast.Constant(code), message])
                 | ast.Call(args=[message], keywords=[ast.keyword("code", ast.Constant(code)), *_])

@@ -118,7 +118,7 @@ def _translated(context: Context, request: web.Request, http: web.HTTPException)
 
 
 class _MethodNotAllowed(errors.RegistryError):
-    """The route exists with other methods."""
+    """The route does not support this HTTP method; `allowed` lists the methods that it supports."""
 
     code = "method_not_allowed"
     http_status = 405

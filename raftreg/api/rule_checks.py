@@ -33,13 +33,19 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
     if lacking:
         warnings.append(f"{_first(lacking, '; ')}. Name a store that it has, or add this one to its [[stores]]")
         if refuse:
-            raise errors.Conflict(warnings[0], code="unknown_store")
+            raise _UnknownStore(warnings[0])
     if unknown:
         warnings.append(
-            f"it is unknown whether zone {_first(unknown, ', ')} has the store {store}, as when a zone is away or runs "
-            "an earlier release. Without that store, the rule gets no copies there"
+            f"it is unknown whether zone {_first(unknown, ', ')} has the store {store}, as when a zone is unreachable "
+            "or runs an earlier release. Without that store, the rule gets no copies there"
         )
     return warnings
+
+
+class _UnknownStore(errors.Conflict):
+    """A replication rule names a data store that one of its target zones lacks."""
+
+    code = "unknown_store"
 
 
 def _first(items: list[str], separator: str) -> str:

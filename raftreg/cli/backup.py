@@ -44,7 +44,7 @@ def add(commands: Commands) -> None:
         "scheduled backups, see the table [backup] of the configuration.",
         connected=False,
     )
-    create.add_argument("file", metavar="FILE", type=Path)
+    create.add_argument("file", metavar="FILE", type=Path, help="the backup file to write")
     create.add_argument(
         "--config", type=Path, metavar="PATH", help=f"the peer's configuration; default ${CONFIG_VARIABLE}"
     )
@@ -52,7 +52,7 @@ def add(commands: Commands) -> None:
     verify = add_command(
         verbs, "verify", "read a whole backup, and check all checksums and the state digest", _verify, connected=False
     )
-    verify.add_argument("file", metavar="FILE", type=Path)
+    verify.add_argument("file", metavar="FILE", type=Path, help="the backup file to check")
     verify.add_argument("--json", action="store_true", help="print JSON")
 
 

@@ -82,8 +82,8 @@ def add(commands: Commands) -> None:
         "are closed. A gateway loses its session and its image numbers. This can't be undone, but a certificate that "
         "is issued later is valid.",
     )
-    revoking.add_argument("role", choices=REVOCABLE)
-    revoking.add_argument("name", metavar="NAME")
+    revoking.add_argument("role", choices=REVOCABLE, help="the role in the certificate")
+    revoking.add_argument("name", metavar="NAME", help="the name in the certificate")
     add_command(verbs, "list", "list the revoked certificates", _list)
     add_command(
         verbs,

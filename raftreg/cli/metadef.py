@@ -49,9 +49,9 @@ def add(commands: Commands) -> None:
     loading.add_argument("--replace", action="store_true", help="replace namespaces that differ from their files")
     add_command(verbs, "list", "list all namespaces", _list)
     showing = add_command(verbs, "show", "print a namespace as JSON, in the format that `load` reads", _show)
-    showing.add_argument("namespace", metavar="NAMESPACE")
+    showing.add_argument("namespace", metavar="NAMESPACE", help="a name from `raftreg metadef list`")
     deleting = add_command(verbs, "delete", "delete a namespace and its contents", _delete)
-    deleting.add_argument("namespace", metavar="NAMESPACE")
+    deleting.add_argument("namespace", metavar="NAMESPACE", help="a name from `raftreg metadef list`")
     add_key(deleting)
 
 

@@ -37,8 +37,8 @@ def add(commands: Commands) -> None:
         "configurations don't change.",
         connected=False,
     )
-    adding.add_argument("directory", metavar="DIR", type=Path)
-    adding.add_argument("observer", metavar="NAME=API_HOST:PORT")
+    adding.add_argument("directory", metavar="DIR", type=Path, help="the directory that `raftreg init` wrote")
+    adding.add_argument("observer", metavar="NAME=API_HOST:PORT", help="the observer's name and API address")
     adding.add_argument(
         "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
     )

@@ -73,7 +73,7 @@ def add(verbs: Commands) -> None:
         _retire,
         description=_DESCRIPTION,
     )
-    retire.add_argument("zone", metavar="ZONE")
+    retire.add_argument("zone", metavar="ZONE", help="the zone to retire")
     retire.add_argument("--new-home", required=True, metavar="ZONE", help="the new home zone of its images")
     retire.add_argument("--dry-run", action="store_true", help="only print the report; works for a live zone too")
     retire.add_argument("--force", action="store_true", help="even if the zone is live")

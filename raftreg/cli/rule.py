@@ -67,7 +67,7 @@ def add(commands: Commands) -> None:
     verbs = add_noun(commands, "rule", "manage replication rules, which copy images to other zones", _EXAMPLES)
     setting = add_command(verbs, "set", "create or replace a replication rule", _set, description=_SET)
     option = setting.add_argument
-    option("name", metavar="NAME")
+    option("name", metavar="NAME", help="the rule to create or replace")
     option("--from", dest="from_zones", action="append", metavar="ZONE", help="images with this home zone")
     option("--project", dest="projects", action="append", metavar="ID", help="images of this project")
     option(
@@ -102,7 +102,7 @@ def add(commands: Commands) -> None:
     add_exact(setting)
     add_command(verbs, "list", "list the rules, with the number of images that lack a copy", _list)
     missing = add_command(verbs, "missing", "list the images that lack a copy, oldest first", _missing)
-    missing.add_argument("name", metavar="NAME")
+    missing.add_argument("name", metavar="NAME", help="the rule's name")
     missing.add_argument("--limit", type=count, default=1000, metavar="N", help="show at most N images; default 1000")
     add_command(
         verbs, "cost", "compare bytes uploaded with bytes stored and sent, by zone", _cost,
@@ -111,7 +111,7 @@ def add(commands: Commands) -> None:
         "traffic that this caused.",
     )  # fmt: skip
     deleting = add_command(verbs, "delete", "delete a rule; its copies remain until their images are deleted", _delete)
-    deleting.add_argument("name", metavar="NAME")
+    deleting.add_argument("name", metavar="NAME", help="the rule's name")
     for command in (setting, deleting):
         command.add_argument("--dry-run", action="store_true", help="show what would change, but change nothing")
         command.add_argument(

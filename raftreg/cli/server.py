@@ -54,7 +54,7 @@ _EXAMPLES = """\
   raftreg server show web-1
   raftreg server forget 4fa44310-91b3-4000-8000-000000000001
   raftreg server forget --zone fra --older-than 30d --yes
-  raftreg server forget --zone fra --runs          its nightly backups have ended for good
+  raftreg server forget --zone fra --runs          its nightly backups were stopped on purpose
 """
 _LIST = """\
 List the servers that have backups, or that `zonegw server backup` has reported. A server is safe if a rule covers its
@@ -97,7 +97,7 @@ def add(commands: Commands) -> None:
     forgetting = add_command(
         verbs, "forget", "take servers that are gone out of the report", _forget, description=_FORGET
     )
-    forgetting.add_argument("servers", nargs="*", metavar="ID", type=_server_id)
+    forgetting.add_argument("servers", nargs="*", metavar="ID", type=_server_id, help="the servers' IDs in Nova")
     _add_filters(forgetting)
     forgetting.add_argument("--older-than", type=_age_s, metavar="TIME", help="without a backup for so long: 30d")
     forgetting.add_argument("--yes", action="store_true", help="forget the servers that options choose; else list them")

@@ -21,7 +21,7 @@ def add(commands: Commands) -> None:
     listing.add_argument("--gateway", metavar="NAME", help="only the sessions of this gateway")
     listing.add_argument("--live", action="store_true", help="leave out fenced sessions")
     show = add_command(verbs, "show", "show a session's last operation, fencing token and live ID blocks", _show)
-    show.add_argument("session", metavar="UUID")
+    show.add_argument("session", metavar="UUID", help="a UUID from `raftreg session list`")
 
 
 def _list(arguments: argparse.Namespace) -> int:

@@ -43,7 +43,7 @@ EXAMPLES = """\
 
 def add_verbs(verbs: Commands) -> None:
     adding = add_command(verbs, "add", "add a voter while the registry runs", _add, description=_ADD)
-    adding.add_argument("name", metavar="NAME")
+    adding.add_argument("name", metavar="NAME", help="the new peer's name")
     replacing = add_command(
         verbs, "replace", "replace a voter, for example a dead machine, while the registry runs", _replace,
         description=_REPLACE,
@@ -54,7 +54,7 @@ def add_verbs(verbs: Commands) -> None:
         verbs, "move", "announce a peer's new addresses to the other peers", _move,
         description="Then correct `listen` under [raft] and [api] in the peer's own raftreg.toml, and restart it.",
     )  # fmt: skip
-    moving.add_argument("name", metavar="NAME")
+    moving.add_argument("name", metavar="NAME", help="the peer's name")
     for parser in (adding, replacing, moving):
         parser.add_argument("--raft", required=True, metavar="HOST:PORT", help="its address for the other peers")
         parser.add_argument("--api", required=True, metavar="HOST:PORT", help="its address for clients")
@@ -69,7 +69,7 @@ def add_verbs(verbs: Commands) -> None:
         ("remove", "remove a voter, which may be dead, while the registry runs", _remove),
     ):
         parser = add_command(verbs, verb, text, run)
-        parser.add_argument("name", metavar="NAME")
+        parser.add_argument("name", metavar="NAME", help="the peer's name")
 
 
 # -- new voters ---------------------------------------------------------------------------------------------------

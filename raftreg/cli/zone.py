@@ -46,7 +46,7 @@ def add(commands: Commands) -> None:
         "`endpoint` is the URL given to `zone add`, or else the address at which the gateways serve other zones.",
     )
     show = add_command(verbs, "show", "show a zone with its gateways", _show)
-    show.add_argument("zone", metavar="ZONE")
+    show.add_argument("zone", metavar="ZONE", help="the zone's name")
     adding = add_command(
         verbs,
         "add",
@@ -54,7 +54,7 @@ def add(commands: Commands) -> None:
         _add,
         description="Gateways register their zone themselves. Use this to register one earlier. It is safe to repeat.",
     )
-    adding.add_argument("zone", metavar="ZONE")
+    adding.add_argument("zone", metavar="ZONE", help="the new zone's name")
     adding.add_argument("--zone-endpoint", metavar="URL", help="URL of the zone's Images API")
     adding.add_argument(
         "--capability", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"

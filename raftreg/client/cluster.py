@@ -43,9 +43,9 @@ class ClusterRequests(Requests):
         deadline_s: float = 2.0,
         also: Sequence[str] = (),
     ) -> dict[str, Document | errors.RegistryError]:
-        """Send one request to all endpoints at once, without retries; return answers or errors by URL.
+        """Send one request to all endpoints at once, without retries; return responses or errors by URL.
 
-        An endpoint that is no voter's and does not answer is left out: it may be that of a removed peer.
+        An endpoint that belongs to no voter and does not respond is omitted: it may belong to a removed peer.
         """
 
         async def ask(endpoint: Endpoint) -> Document | errors.RegistryError:
@@ -118,11 +118,11 @@ class ClusterRequests(Requests):
         return msgspec.convert((await self.request("GET", "revocations"))["revocations"], list[Revocation])
 
     async def revocations_of_all(self, deadline_s: float, *, spare_leader: bool = False) -> list[Revocation] | None:
-        """Return the revocations that any endpoint has, also without a majority; None if none answers.
+        """Return the revocations that any endpoint has, also without a majority; None if none responds.
 
         A stolen peer can name other voters, or take their names. So the configured endpoints are always asked, and no
-        answer changes which others count. With `spare_leader`, two other configured endpoints with a current state
-        answer in the leader's place: one of them is not the stolen one.
+        response changes which others count. With `spare_leader`, two other configured endpoints with a current state
+        respond instead of the leader: at least one of them is not stolen.
         """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
         lists: list[list[Revocation]] = []

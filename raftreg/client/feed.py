@@ -84,7 +84,7 @@ class FeedRequests(Requests):
         """Yield the changes after a cursor in order, each once, and heartbeats. Changes to another peer if needed.
 
         Cursors never decrease. Those of heartbeats also advance over changes that the filter excludes. Nothing is
-        yielded while no peer answers, so the caller needs a timeout of its own. Raises Compacted or WrongEpoch if the
+        yielded while no peer responds, so the caller needs a timeout of its own. Raises Compacted or WrongEpoch if the
         images must be read again with `bootstrap`, and definite refusals such as Forbidden.
 
         `widened_from` is the consumer's former filter, if it was narrower. Then the images that it excluded come first

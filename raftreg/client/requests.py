@@ -96,8 +96,8 @@ class Requests:
 
     `deadline_s` limits each call, including retries. `attempt_s` is the timeout of the first attempt, `connect_s` that
     of a connection: higher values spare distant clients the first failures. `headers` are sent with every request.
-    `learnt` is a file that keeps endpoints which the registry has told of. `also` are further URLs at which its voters
-    may be. With `spares_leader`, what any peer can answer goes to followers and observers.
+    `learnt` is a file that stores the endpoints that the registry reports. `also` are further URLs at which its voters
+    may be. With `spares_leader`, requests that any peer can serve go to followers and observers.
 
     The client raises WrongCluster for another cluster than `cluster_id`, by default the first that responds, and for an
     earlier epoch than it has seen. `any_cluster` turns this off, for callers with a check of their own.
@@ -175,13 +175,13 @@ class Requests:
         message: bytes | None = None,
         work_s: float = 0.0,
     ) -> Document:
-        """Send a request and return the decoded answer. `path` is relative to the API's prefix, or starts with it.
+        """Send a request and return the decoded body. `path` is relative to the API's prefix, or starts with it.
 
         `safe`: it may be repeated if its outcome is unknown; the default is true for reads and requests with a `key`.
         A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
         instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
-        headers of the answer. `message` is a heartbeat as a WebSocket carries it. `work_s` is added to the timeout of
-        the first attempt, for an answer that takes long to compute. Raises errors of `raftreg.errors`.
+        response headers. `message` is a heartbeat as a WebSocket carries it. `work_s` is added to the timeout of
+        the first attempt, for a response that takes long to compute. Raises errors of `raftreg.errors`.
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()

@@ -34,7 +34,7 @@ class BlockPage(TypedDict):
 
 
 class AppliedState(TypedDict):
-    """The state of the peer that answered."""
+    """The state of the peer that responded."""
 
     epoch: int
     revision: int
@@ -46,7 +46,7 @@ class Lease(TypedDict):
     """A zone's lease. `level` is the feature level in force; `state` is None if the peer's staleness is unknown.
 
     `zones` is how many are registered; older releases, which relay nothing, leave it out. `relay` is "follower" or
-    "observer" if the leader did not answer itself.
+    "observer" if the leader did not respond itself.
     """
 
     zone: str
@@ -133,7 +133,7 @@ class ZoneRequests(Requests):
     ) -> Lease:
         """Renew the zone's lease. `level` is the highest feature level that the gateway supports.
 
-        Heartbeats with `is_regular` share a WebSocket, which stays open. With `relay`, a follower or observer answers
+        Heartbeats with `is_regular` share a WebSocket, which stays open. With `relay`, a follower or observer responds
         if one can. Raises GatewayTooOld if the level in force is higher.
         """
         body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
@@ -170,7 +170,7 @@ class ZoneRequests(Requests):
     ) -> SessionOpened:
         """Open a session, or return how far a known one got.
 
-        `epoch` and `epoch_began` are those of the last answer, 0 before the first one. `highest_number` is the highest
+        `epoch` and `epoch_began` are those of the last response, 0 before the first. `highest_number` is the highest
         image number that the gateway knows.
         """
         body = {

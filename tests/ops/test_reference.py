@@ -78,6 +78,14 @@ def test_every_error_code_is_there(pages):
         assert set(openapi.document(program)["components"]["schemas"]["ErrorCode"]["enum"]) <= rows(text)
 
 
+def test_every_error_argument_setting_and_metric_has_a_text(pages):
+    for page in set(pages) - {*APIS.values(), "reference/alerts.md", "reference/python-client.md"}:
+        entries = re.findall(r"(?m)^\| `.+", pages[page])
+        texts = {entry: re.split(r"<br>|\*\*Indefinite", entry.rpartition(" | ")[2])[0] for entry in entries}
+        assert texts, page
+        assert [entry for entry, text in texts.items() if " | " not in entry or not text.strip(" |…")] == []
+
+
 def test_every_route_and_field_is_there(pages):
     routes = [f"{name} {route}" for name, page in APIS.items() for route in re.findall(r"### (\w+ /\S*)", pages[page])]
     assert set(surface.routes()) <= {re.sub(r"\\{.*?}", "{}", route) for route in routes}

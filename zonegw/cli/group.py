@@ -39,7 +39,7 @@ def add(commands: Commands) -> None:
         description="Give both files to all gateways of the zone, as group.authority. Running the command again "
         "changes nothing.",
     )  # fmt: skip
-    authority.add_argument("directory", metavar="DIR", type=Path)
+    authority.add_argument("directory", metavar="DIR", type=Path, help="the directory for ca.pem and ca.key")
 
     verbs = add_noun(commands, "peer", "manage the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
     add_verb(verbs, "list", "show the peers, their roles, and how far they lag", _list)
@@ -48,7 +48,7 @@ def add(commands: Commands) -> None:
     adding.add_argument("--witness", action="store_true", help="add a witness, which only votes and needs no --api")
     _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move))
     removing = add_verb(verbs, "remove", "remove a peer permanently, even if it is down", _remove)
-    removing.add_argument("name", metavar="NAME")
+    removing.add_argument("name", metavar="NAME", help="the peer's name")
     removing.add_argument("--force", action="store_true", help="even if it has the only copy of image data")
 
     verbs = add_noun(

@@ -21,7 +21,8 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "queue", "inspect pending writes: acknowledged here, not yet in the registry", _EXAMPLES)
     add_page(add_verb(verbs, "list", "list pending writes, oldest first", _list))
-    add_verb(verbs, "show", "show one pending write", _show).add_argument("position", type=int)
+    showing = add_verb(verbs, "show", "show one pending write", _show)
+    showing.add_argument("position", type=int, help="a position from `zonegw queue list`")
     add_verb(verbs, "stats", "show depth and age of the queue, and the state of the session", _stats)
     export.add(verbs)
 

@@ -90,7 +90,7 @@ def add(commands: Commands) -> None:
     text = "its backups of other projects' servers count for those; may be repeated. The login's project always does"
     add("--admin-project", action="append", default=[], metavar="PROJECT", help=text)
     add("--availability-zone", metavar="NAME", help="for the new servers, if Nova serves several zones")
-    add("--force", action="store_true", help="restore although the zone answers; its servers may then run twice")
+    add("--force", action="store_true", help="restore although the zone responds; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
     text = f"with --drill: this many servers, picked at random; default: {_DRILLED}, or all that are named"
     add("--count", type=_count, metavar="N", help=text)

@@ -102,7 +102,7 @@ class Limits(ListenerLimits):
 
     # Image numbers.
     runway_h: Amount = 24
-    """Length of a partition for which the gateway's ID blocks must last, at the current rate of creates."""
+    """How long the gateway's ID blocks last at the current rate of creates. They are refilled when half is used."""
     id_block_min: Count = 2_000
     """Smallest ID block that is requested: enough until the rate is known."""
     id_block_max: Count = 1_000_000

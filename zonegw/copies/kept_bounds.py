@@ -46,7 +46,7 @@ class KeptBounds:
             return None
         more = f" and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
         return (
-            f"no further copies are made for {', '.join(named[:_NAMED_MAX])}{more}, until kept copies of deleted "
+            f"no further copies are made for {', '.join(named[:_NAMED_MAX])}{more}, until retained copies of deleted "
             "images have gone; `zonegw data deleted purge --project ID` removes them now"
         )
 

@@ -87,7 +87,7 @@ class Remapping:
         """Returns why the image can't be changed now."""
         images = self._images
         if (meant := keystone_form(shared)) not in (None, shared):  # a correction would not give the images back
-            return f"the line has {shared!r}, which looks like a slip: write {meant}"
+            return f"the line has {shared!r}, which looks like a mistake: write {meant}"
         try:
             with images.store.transaction(grows=True) as txn:
                 if (image := images.catalogue.get(txn, uuid)) is None:

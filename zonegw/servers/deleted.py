@@ -66,7 +66,7 @@ class DeletedServers:
         elif deleted_s:
             outcome.end(GONE, "its backups stay, and a restore leaves it out")
         else:
-            outcome.notes.append("a restore would start it: if it is gone for good, delete its backups")
+            outcome.notes.append("a restore would start it: if it no longer exists, delete its backups")
             outcome.end(UNKNOWN, "it has backups, but Nova does not know it")
 
     def _previous(self, series: Series) -> Document:

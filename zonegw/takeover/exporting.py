@@ -124,7 +124,7 @@ class Export:
             elif different and not self._overwrites and self._is_changed_there_only(there, here):
                 self._leave(uuid, different, is_merged=bool(there) and not here["is_home"])
             elif left := [] if self._dry_run else self._bring(there, here, is_different=bool(different)):
-                report.failed(uuid, "different", f"{'; '.join(left)}: mend that and export again, or use --waive")
+                report.failed(uuid, "different", f"{'; '.join(left)}: fix that and export again, or use --waive")
             else:
                 report.done(uuid, "created" if there is None else "updated" if different else "unchanged", *lost)
 

@@ -66,7 +66,7 @@ class Report:
             yield
         except (GlanceRefused, GatewayRefused) as refused:
             self.failed(
-                uuid, "failed", f"{refused}; mend that and repeat the command, or give the image up with --waive"
+                uuid, "failed", f"{refused}; fix that and repeat the command, or give the image up with --waive"
             )
 
     def summary(self) -> str:

@@ -118,7 +118,7 @@ class Verification:
             ours = _hashes(self._glance.until_closed(self._gateway.data(uuid)), {"sha512", *wanted})
         except GatewayRefused as refused:  # the gateway may have checked them meanwhile
             [here] = self._gateway.each("show", [uuid])
-            return here.get("data_problems") or [f"{refused}; mend that, or give its data up with --waive"]
+            return here.get("data_problems") or [f"{refused}; fix that, or give its data up with --waive"]
         problems = []
         if (data := self._glance.data(uuid)) is not None:
             theirs = _hashes(self._report.counting("compared", data), ["sha512"])

@@ -33,7 +33,7 @@ Files = dict[str, dict[str, int | None]]
 # Questions to the stores at a time, which also serve clients.
 _LOOKUPS_MAX = 16
 _HIDDEN = "no store of this zone has an object of that name, size and beginning, and Glance shows no locations"
-_MEND = "mend that and repeat the command, or give the image up with --waive"
+_MEND = "fix that and repeat the command, or give the image up with --waive"
 _IN_TRASH = (
     "it was deleted here and its data are kept, so it alone is not finished: finish again when they have expired or "
     "after `zonegw data deleted purge`, with --force if Glance is gone by then"

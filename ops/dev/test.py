@@ -50,7 +50,7 @@ QUICK = "not slow and not exhaustive"
 GATE = "slow and not release and not exhaustive"
 # The arguments that select the tests, and the number of processes.
 CHOICES: dict[str, tuple[list[str], int]] = {
-    "": (["-m", QUICK, "--no-skips"], CORES + 4),
+    "": (["-m", QUICK, "--no-skips"], CORES + 2),
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
     "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
     "--gate": (["-m", GATE], CORES + 3),

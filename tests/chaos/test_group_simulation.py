@@ -29,6 +29,7 @@ def test_a_seed_gives_the_same_events_again_after_another_one(bench: Bench) -> N
     assert first.events == again.events != other.events
 
 
+@pytest.mark.slow
 def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -17,6 +17,8 @@ from chaos import config
 from chaos.cluster import environment, links, ports, processes
 from chaos.cluster.links import LinkError, Links
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 # Timeout for what must happen, long enough for a busy machine.
 SOON_S = 10.0
@@ -164,7 +166,6 @@ def test_a_reset_link_ends_connections_and_refuses_new_ones_until_healed(made: L
     assert works(address)
 
 
-@pytest.mark.slow
 def test_a_black_hole_swallows_and_keeps_connections_open_until_healed(
     made: Links, upstream: Upstream, address: str
 ) -> None:
@@ -184,7 +185,6 @@ def test_a_black_hole_swallows_and_keeps_connections_open_until_healed(
     assert works(address)
 
 
-@pytest.mark.slow
 def test_a_black_hole_in_one_direction_lets_the_other_through(made: Links, upstream: Upstream, address: str) -> None:
     with closing(dial(address)) as connection:
         made.cut("a-b", "downstream", mode="blackhole")
@@ -199,7 +199,6 @@ def test_a_black_hole_in_one_direction_lets_the_other_through(made: Links, upstr
         assert bytes(upstream.received) == b"heard"
 
 
-@pytest.mark.slow
 def test_one_kind_of_cut_can_follow_another(made: Links, upstream: Upstream, address: str) -> None:
     made.cut("a-b", mode="blackhole")
     made.cut("a-b")
@@ -216,7 +215,6 @@ def test_one_kind_of_cut_can_follow_another(made: Links, upstream: Upstream, add
     assert works(address)
 
 
-@pytest.mark.slow
 def test_latency_delays_each_way_and_ends_with_heal(made: Links, address: str) -> None:
     made.latency("a-b", 150)
     with closing(dial(address)) as connection:
@@ -286,7 +284,6 @@ def test_mistakes_are_refused_with_what_is_wrong(made: Links, upstream: Upstream
         made.latency("a-b", -1)
 
 
-@pytest.mark.slow
 def test_a_throttled_link_carries_all_bytes_but_slowly_until_it_is_healed(made: Links, address: str) -> None:
     made.throttle("a-b", 32)
     assert made.broken() == ["a-b"]

@@ -141,6 +141,7 @@ def test_the_log_is_replayed_to_the_digest_that_was_written_down(release: Path, 
         assert queries.counts(view).items() >= wanted["counts"].items()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", HISTORIES, ids=lambda file: file.parent.name)
 def test_random_entries_lead_to_the_digests_that_the_release_reached(file: Path, tmp_path: Path) -> None:
     for number, entries in enumerate(msgpack.unpackb(lzma.decompress(file.read_bytes()))):
@@ -151,6 +152,7 @@ def test_random_entries_lead_to_the_digests_that_the_release_reached(file: Path,
             machine.validate_state(view)
 
 
+@pytest.mark.slow
 async def test_a_peer_goes_on_from_the_store(release: Path, tmp_path: Path) -> None:
     wanted = expected(release)["peer"]
     async with registry(tmp_path, limits=make.LIMITS) as cluster:
@@ -196,6 +198,7 @@ def test_a_backup_is_read_and_restored(release: Path, tmp_path: Path) -> None:
     assert (restored["digest"], restored["images"]) == (wanted["peer"]["digest"], wanted["peer"]["images"])
 
 
+@pytest.mark.slow
 async def test_a_gateway_goes_on_from_its_store(release: Path, tmp_path: Path) -> None:
     """On another machine, so its numbers are sealed; what it had acknowledged is shown, and still to be drained."""
     make.unpack_store(release / "gateway.tar.xz", tmp_path / "data" / "store")

@@ -29,6 +29,7 @@ async def opened(request, archive, tmp_path):
         yield cluster, client, ams
 
 
+@pytest.mark.slow
 async def test_a_sweep_finishes_and_deleted_images_keep_their_periods_and_data(opened, tmp_path):
     _, _, ams = opened
 

@@ -36,6 +36,7 @@ async def with_ams(archive, directory):
             yield cluster, client, ams
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("zone", "days"), [("fra/a", range(1, DAYS)), ("ams", range(DAYS))])
 async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, zone, days):
     extract = ("extract", "--directory", unpack(archive, tmp_path) / zone / "images")
@@ -47,6 +48,7 @@ async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, z
         assert (tmp_path / str(day)).read_bytes() == disk(day)
 
 
+@pytest.mark.slow
 async def test_without_their_home_the_copies_are_served_and_a_kept_one_comes_back(archive, tmp_path):
     async with with_ams(archive, tmp_path) as (_, client, ams):
         await replicated(client, len(LIVE))

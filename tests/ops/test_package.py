@@ -22,6 +22,8 @@ from ops.package import deb, manuals, release
 from tests.harness import network
 from zonegw.cli.server import EXIT_SKIPPED
 
+pytestmark = pytest.mark.slow
+
 UNITS = sorted((deb.DEPLOY / "systemd").glob("*.service"))
 TIMER = deb.DEPLOY / "systemd" / "zonegw-server-backup.timer"
 PROGRAMS = Path(sys.executable).parent
@@ -61,7 +63,6 @@ def test_systemd_accepts_the_timer_whose_service_bears_skipped_servers(tmp_path:
     assert setting(service, "SuccessExitStatus") == str(EXIT_SKIPPED)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("unit", [unit for unit in UNITS if unit.stem != TIMER.stem], ids=lambda unit: unit.name)
 def test_a_wrong_configuration_ends_a_service_with_the_status_that_prevents_a_restart(
     unit: Path, tmp_path: Path
@@ -74,7 +75,6 @@ def test_a_wrong_configuration_ends_a_service_with_the_status_that_prevents_a_re
     assert "data_dir" in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd's socket has an address that only Linux knows")
 def test_a_peer_and_a_gateway_tell_systemd_when_they_listen_and_when_they_stop(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, peers=["a"], gateways={"fra-1": "fra"})

@@ -17,6 +17,7 @@ ROOT = setup.ROOT
 PHONY = re.findall(r"^\.PHONY: (.*)$", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)[0].split()
 
 
+@pytest.mark.slow
 def test_plain_make_lists_every_target() -> None:
     output = subprocess.run(
         ["make"], cwd=ROOT, env=_environment(), capture_output=True, text=True, check=True, timeout=60

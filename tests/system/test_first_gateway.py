@@ -75,6 +75,7 @@ def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
     assert "is valid" in said(zonegw, "config", "check")
 
 
+@pytest.mark.slow
 def test_init_is_repeated_with_the_same_token_or_a_new_one(registry: Path, token: str, file: Path) -> None:
     said(zonegw, "init", "--join", token)
     before = {made: made.read_bytes() for made in file.parent.rglob("*.*")}

@@ -42,6 +42,7 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
         assert "operator" in guide.sh("raftreg certificate list")
 
 
+@pytest.mark.slow
 def test_the_certificates_of_declared_members_are_made_once(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         guide.run("declared.md")

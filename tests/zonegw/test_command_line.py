@@ -25,6 +25,7 @@ def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser
             yield from commands(one)
 
 
+@pytest.mark.slow
 def test_the_help_of_every_command_has_a_valid_example() -> None:
     for command in commands(parser()):
         examples = [line for line in (command.epilog or "").splitlines() if line.startswith(f"  {command.prog}")]

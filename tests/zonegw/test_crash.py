@@ -89,6 +89,7 @@ async def test_a_second_gateway_on_the_same_directory_is_refused(tmp_path: Path)
         assert b"another gateway uses" in complaint
 
 
+@pytest.mark.slow
 async def test_sigterm_stops_a_gateway_in_order(tmp_path: Path) -> None:
     async with process(tmp_path) as (gateway, _):
         gateway.terminate()

@@ -271,6 +271,7 @@ async def test_lists_are_paged_in_every_order_without_gap_or_repetition(zone: Zo
     assert await zone.names("?limit=0") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     ["limit=-1", "limit=x", "marker=x", f"marker={UNKNOWN_UUID}", "sort_key=bogus", "sort_dir=up", "sort=name:up",

@@ -16,6 +16,8 @@ from tests.harness.registry import Registry
 from zonegw.config.gateway import Tls
 from zonegw.config.limits import MIB
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(3 * MIB + 17)
 
 
@@ -32,7 +34,6 @@ async def test_what_a_zone_acknowledged_reaches_the_registry_with_its_number(fra
     assert fra.gateway.status.document()["parked"] == 0
 
 
-@pytest.mark.slow
 async def test_the_catalogue_follows_other_zones_and_survives_a_restart(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra", registry=cluster) as fra:
         await fra.drained()
@@ -56,7 +57,6 @@ async def test_the_catalogue_follows_other_zones_and_survives_a_restart(cluster:
             assert answer.headers["X-Zonegw-State"] == "degraded"
 
 
-@pytest.mark.slow
 async def test_data_of_another_zone_is_fetched_once_verified_and_kept_for_the_time_cut_off(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -109,7 +109,6 @@ async def test_only_gateways_read_data_between_zones(cluster: Registry, tmp_path
                 assert answer.status == status, who
 
 
-@pytest.mark.slow
 async def test_an_image_of_another_zone_is_changed_with_the_registry_only(
     fra: Zone, ams: Zone, cluster: Registry
 ) -> None:
@@ -151,7 +150,6 @@ async def test_updates_conflict_only_where_the_same_attribute_changed(cluster: R
         assert (shown["name"], shown["color"], shown["min_ram"]) == ("ours", "green", 7)
 
 
-@pytest.mark.slow
 async def test_a_rolled_back_data_directory_is_fenced_sealed_and_parked(cluster: Registry, tmp_path: Path) -> None:
     directory = tmp_path / "fra"
     async with running(directory, registry=cluster) as zone:
@@ -193,7 +191,6 @@ async def test_bytes_of_a_deleted_image_go_in_every_zone(fra: Zone, ams: Zone) -
     await until(lambda: ams.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to go")
 
 
-@pytest.mark.slow
 async def test_a_client_that_echoes_the_revision_never_sees_an_older_catalogue(fra: Zone, ams: Zone) -> None:
     image = await ams.create(user="root", name="base", visibility="public")
     await ams.drained()

@@ -78,6 +78,7 @@ async def test_bad_input_is_refused_with_a_sentence_and_changes_nothing(http: Ht
     assert (await http("GET", "status")).headers[wire.HEADER_REVISION] == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "sentence"),
     [

@@ -62,6 +62,7 @@ async def test_an_image_is_found_by_its_data_while_it_exists(client: Client) -> 
     assert await client.images_with_data(["in ams"]) == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status"),
     [

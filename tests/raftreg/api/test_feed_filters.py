@@ -258,6 +258,7 @@ async def test_widening_a_filter_continues_at_another_peer(tmp_path: Path) -> No
 # -- refusals -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "said"),
     [

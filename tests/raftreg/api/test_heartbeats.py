@@ -152,6 +152,7 @@ async def test_a_registry_without_the_websocket_gets_requests_and_is_not_asked_a
         assert await requests(cluster, "GET") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "message",
     [

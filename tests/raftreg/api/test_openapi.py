@@ -68,6 +68,7 @@ def test_the_document_is_openapi_3_1_and_every_reference_leads_somewhere() -> No
     assert OPENAPI.unused_components() == unnamed
 
 
+@pytest.mark.slow
 def test_every_schema_is_json_schema() -> None:
     OPENAPI.check_schemas()
 

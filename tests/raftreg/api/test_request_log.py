@@ -11,6 +11,7 @@ from tests.harness.registry import registry
 from tests.harness.request_lines import RequestLines
 
 
+@pytest.mark.slow
 async def test_writes_and_refusals_have_lines_at_the_follower_and_the_leader(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

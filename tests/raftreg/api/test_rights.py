@@ -58,6 +58,7 @@ def test_every_route_and_every_command_has_its_rights() -> None:
     assert set(rights.COMMANDS) - {"heartbeat"} == OPS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ROLES)
 async def test_each_role_gets_through_on_its_routes_only(cluster: Registry, tmp_path: Path, role: str) -> None:
     async with http(cluster, tmp_path, role) as ask:

@@ -15,6 +15,8 @@ from tests.harness.server_backups import ODD_NAMES, live_zones
 from tests.harness.state_life import update
 from tests.raftreg.cli.test_understood import LONG_LEASES, run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def cloud(tmp_path, monkeypatch):

@@ -224,6 +224,7 @@ def test_a_gateway_command_with_a_broken_path_ends_with_a_sentence(
         check(command, gateway(), capfd, zonegw)  # no gateway runs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["ca", "cert", "key", "tokens_file", "data_dir"])
 def test_a_gateway_names_the_path_that_it_cannot_use(
     setting: str, here: Path, capfd: pytest.CaptureFixture[str]

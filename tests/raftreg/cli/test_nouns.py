@@ -110,6 +110,7 @@ def test_an_image_is_created_changed_and_deleted(running: Path) -> None:
     assert "[image_deleted]" in said("image", "show", UUID, status=1)
 
 
+@pytest.mark.slow
 def test_an_update_of_an_old_version_is_refused_if_the_same_attribute_changed(running: Path) -> None:
     made = documented("image", "create", "--name", "first")
     said("image", "update", made["number"], "--name", "second")

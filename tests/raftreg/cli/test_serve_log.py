@@ -7,10 +7,13 @@ import signal
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.harness.serving_peers import wait_until_ready
 from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
 
 
+@pytest.mark.slow
 def test_a_peer_logs_in_the_chosen_format_at_the_chosen_level_and_outlives_sighup(tmp_path: Path) -> None:
     directory = tmp_path / "registry"
     raftreg("init", directory, *peer_arguments("a"))

@@ -12,6 +12,8 @@ from tests.harness.registry import registry, until
 from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
 from tests.raftreg.cli.test_understood import LONG_LEASES, run
 
+pytestmark = pytest.mark.slow
+
 
 async def applied(client):
     async def is_so():

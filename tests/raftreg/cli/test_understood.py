@@ -17,6 +17,8 @@ from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import registry, until
 
+pytestmark = pytest.mark.slow
+
 DEMO, SHOP, ADMIN = "0b7e54a1d3c84e6e9a2f61c08d4b93f5", "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "ad" * 16
 BACKUP = "--property image_type=backup"
 LONG_LEASES = Limits(zone_lease_s=600)

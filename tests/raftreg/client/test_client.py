@@ -265,6 +265,7 @@ async def test_the_status_or_error_of_every_endpoint_is_returned(plain: Registry
         assert isinstance(away, errors.Unreachable)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a/b", "a%2Fb", "a?b=c", "a#b", "a b", "ä", "..x", "%", "zones/x/heartbeat"])
 async def test_a_name_never_changes_the_path(plain: Registry, name: str) -> None:
     """Special characters reach the registry as part of the name: of a project, and in the error for other names."""

@@ -50,6 +50,7 @@ WRITES: dict[str, Write] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", WRITES)
 async def test_a_late_repetition_does_not_undo_a_later_write(client: Recording, kind: str) -> None:
     async def state() -> list[Any]:

@@ -55,6 +55,7 @@ async def test_a_caller_does_not_join_a_request_that_was_sent(cluster, client):
     assert await asyncio.gather(*early, *late) == [(1, 1), (2, 2), (5, 5)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_cancelled_callers_and_bad_counts_do_not_affect_the_others(client, seed):
     chance, ranges = random.Random(seed), []

@@ -34,6 +34,7 @@ async def run_program(cluster, text):
     return done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reserve", [None, 1, 50])
 async def test_threads_get_unique_increasing_ids(blocking, reserve):
     def work():

@@ -99,6 +99,7 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
     assert zones == [("ams", True, None), ("fra", False, "its store is down")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "status"),
     [

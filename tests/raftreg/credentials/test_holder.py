@@ -146,6 +146,7 @@ def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Cert
     return TlsFiles(voter.ca, file, voter.key)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["none", "its own", "of the victim", "forged too"])
 @pytest.mark.parametrize("subject", [Subject("operator", "operator"), Subject("b", "peer"), GATEWAY], ids=str)
 async def test_a_stolen_voter_can_not_make_another_identity(

@@ -236,6 +236,7 @@ async def test_nothing_after_a_refused_hello_is_read(tmp_path: Path) -> None:
         assert len(answers) == 4 + int.from_bytes(answers[:4], "big"), "more than one answer"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [

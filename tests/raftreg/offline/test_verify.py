@@ -240,6 +240,7 @@ async def test_the_store_of_a_stopped_peer_is_sound_and_is_not_written_to(stoppe
     assert main.main(["verify", "--offline", str(stopped)]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [b"I", b"C", b"K", b"U"], ids=["image", "change", "key", "uuid"])
 async def test_a_changed_row_of_a_stopped_peer_is_found(
     stopped: Path, table: bytes, capsys: pytest.CaptureFixture[str]

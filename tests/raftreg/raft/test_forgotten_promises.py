@@ -134,6 +134,7 @@ def test_no_vote_under_way_elects_a_second_leader_beside_a_voter_that_forgot_it(
     assert (len(leaders) < 2) is rule
 
 
+@pytest.mark.slow
 @with_and_without((VoterRecovery, "forget_goal", lambda *_: None))
 def test_the_end_of_a_recovery_is_never_that_of_an_earlier_one(make_cluster: MakeCluster, rule: bool) -> None:
     """A leads all the time. C loses its disk twice, and B confirms a goal of the first time during the second."""

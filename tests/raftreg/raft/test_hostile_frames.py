@@ -130,6 +130,7 @@ def test_an_odd_frame_changes_nothing(cluster: Cluster, frame: dict[str, Any]) -
     assert before == {name: (node.term, node.role, cluster.log(name)) for name, node in cluster.nodes.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "frame",
     [
@@ -151,6 +152,7 @@ def test_a_well_formed_but_unexpected_frame_stops_no_voter(cluster: Cluster, fra
     send(cluster, frame)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("targets", ["A", "C", "AC"])
 @pytest.mark.parametrize(
     "frame",

@@ -74,6 +74,7 @@ def write_while_c_receives(cluster: Cluster, *, rounds: int, each: int) -> None:
         cluster.pump(rounds=1, step=A_HEARTBEAT_LATER / 4)
 
 
+@pytest.mark.slow
 @with_and_without((Snapshots, "_needed_from", lambda _self: None))
 def test_writes_at_full_speed_do_not_keep_a_peer_out(make_cluster: MakeCluster, rule: bool) -> None:
     """While C takes a snapshot, the log is kept from there on; else C would need the next one when it has this one."""

@@ -219,6 +219,7 @@ def is_full(cluster: Cluster) -> bool:
     return bool(cluster.nodes["A"].storage_reports._refusals)
 
 
+@pytest.mark.slow
 @with_and_without((RaftNode, "_accepts", lambda *_: True), (Status, "is_voter", lambda *_: True))
 @pytest.mark.parametrize("says", [votes_for, grants_a_pre_vote, tells_of_a_term, asks_for_a_vote, leads, is_full])
 def test_a_voter_ignores_messages_of_an_observer_that_could_be_part_of_a_quorum(

@@ -22,6 +22,7 @@ def make_slow(cluster: Cluster, name: str, commit_s: float) -> None:
     store.commit = slow  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @with_and_without((Pace, "extra_s", 0.0))
 @pytest.mark.parametrize("commit_s", [0.7, 3.0])
 def test_a_cluster_whose_disks_are_all_slow_keeps_its_leader(

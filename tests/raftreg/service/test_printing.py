@@ -53,6 +53,7 @@ _ROWS = st.integers(2, 12).flatmap(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(_ROWS, st.booleans())
 def test_any_table_fits_80_columns_and_has_all_its_words(rows: list[tuple[str, ...]], header: bool) -> None:

@@ -48,6 +48,7 @@ def last(life, numbers):
     return [number for number in numbers if last_in(life, number)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 18])
 def test_a_night_stays_whole_until_all_disks_of_a_later_one_have_arrived(life, count):
     monday = night(life, count)

@@ -307,6 +307,7 @@ _ANY_CLOCK_US = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(clocks_us=st.lists(_ANY_CLOCK_US, min_size=1, max_size=6))
 def test_no_clock_makes_a_key_expire_early_or_stays_in_later_dates(clocks_us: list[int]) -> None:

@@ -169,6 +169,7 @@ def test_rules_that_cannot_work_are_refused(life):
     assert life.ok(rule("r0", copies=3))["changed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_after_any_history_the_wanted_copies_satisfy_the_rules_and_nothing_changes_any_more(life, seed):
     chance, numbers = random.Random(seed), [backup(life)]

@@ -442,6 +442,7 @@ def test_the_drill_of_another_projects_image_says_nothing_of_a_server(life):
     assert found == {"p": (None, False), "q": ("theirs", True)}
 
 
+@pytest.mark.slow
 def test_a_server_with_a_week_of_backups_adds_few_bytes():
     assert (size := bench.bytes_of_server(600, 7)) <= bench.BYTES_MAX
     assert size < bench.bytes_of_server(600, 7, drilled=True) <= size + bench.DRILL_BYTES_MAX

@@ -52,6 +52,7 @@ def invitation():
     return joining.Invitation("b", "c1", 1, 1, ["a"], [], 2, raft, api, b"ca", b"cert", b"key")
 
 
+@pytest.mark.slow
 def test_a_cluster_and_its_observer_are_made_on_prepared_directories(tmp_path, prepare):
     cluster = prepare(tmp_path / "cluster")
     for part in ("a", "b/store", "near"):

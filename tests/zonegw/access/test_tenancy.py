@@ -57,6 +57,7 @@ async def test_no_route_admits_that_another_tenants_private_image_exists(zone: Z
     assert await zone.data(image) == b"data"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     ["", "name={secret}", "id={id}", "id=in:{id}", "key={secret}", "owner=demo", "visibility=private", "visibility=all",

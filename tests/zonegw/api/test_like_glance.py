@@ -33,6 +33,7 @@ async def test_a_catalogue_endpoint_may_end_in_a_slash(zone: Zone, path: str) ->
     assert await zone.status("GET", path, user=None) == 401
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "status"), [("/", 300), ("/versions", 200), ("/healthcheck", 200)])
 @pytest.mark.parametrize("method", ["OPTIONS", "HEAD", "GET"])
 async def test_a_balancer_can_check_the_gateway_in_the_usual_ways(

@@ -15,6 +15,8 @@ from tests.harness.registry import Registry
 from tests.harness.registry import registry as a_registry
 from zonegw.access.identity import Identity
 
+pytestmark = pytest.mark.slow
+
 NAMESPACES = "/v2/metadefs/namespaces"
 PINNING: dict[str, Any] = {
     "namespace": "OS::Compute::CPUPinning",
@@ -220,7 +222,6 @@ async def test_only_administrators_write_and_only_the_owner_sees_a_private_names
     assert len((await zone.get(NAMESPACES, user="alice"))["namespaces"]) == 1
 
 
-@pytest.mark.slow
 async def test_zones_have_the_same_definitions_and_keep_them_without_the_registry(
     registry: Registry, zone: Zone, tmp_path: Path
 ) -> None:

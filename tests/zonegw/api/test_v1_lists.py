@@ -80,6 +80,7 @@ async def test_lists_are_filtered(zone: Zone) -> None:
     assert await names(zone, "?deleted=True&is_public=None", user="root") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     ["limit=-1", "limit=x", "marker=x", "marker=999", "marker=41", "sort_key=bogus", "sort_key=owner", "sort_dir=up",

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone
 from tests.zonegw.api.test_v1 import BLOB, create, head, meta, put
 
 
+@pytest.mark.slow
 async def test_an_image_has_one_number_in_every_zone_and_its_data_come_from_the_other(
     fra: Zone, ams: Zone, client: Client
 ) -> None:

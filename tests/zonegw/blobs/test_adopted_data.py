@@ -61,6 +61,7 @@ async def test_borrowed_data_are_never_deleted_even_after_the_database_was_lost(
         assert (borrowed[1].exists(), ours[1].exists()) == (True, False)
 
 
+@pytest.mark.slow
 async def test_no_name_leads_to_data_of_another_image_and_a_refusal_deletes_nothing(fra, ams):
     (image, path, _), other, data = await adopted(fra, False), await fra.create(**FORMATS), fra.gateway.data.image_data
     for name, is_borrowed in ((path.name, False), (mint_key(), True), ("../store/data.mdb", True), ("none", True)):

@@ -105,6 +105,7 @@ async def test_cached_data_give_way_to_an_upload_on_the_same_disk(
     assert len(cache.files()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 350}])
 async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
     fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch

@@ -11,6 +11,8 @@ from tests.harness.group import group
 from tests.zonegw.imports.test_imports import imported, method
 from zonegw.blobs import checks, scrub
 
+pytestmark = pytest.mark.slow
+
 DATA = random.Random(4).randbytes(300_000)
 BAD = DATA[:-1] + bytes([DATA[-1] ^ 1])
 
@@ -50,7 +52,6 @@ async def test_the_only_copy_is_withheld_shown_and_kept_until_its_image_is_delet
 
 
 @pytest.mark.parametrize("source", ["copy", "cache"])
-@pytest.mark.slow
 async def test_the_scrub_replaces_a_file_from_another_zone(fra, ams, source):
     image = await fra.create_active(DATA)
     await ams.seen(image, status="active")
@@ -82,7 +83,6 @@ async def test_a_damaged_cached_file_is_fetched_again(fra, ams):
         assert await ams.data(image) == DATA
 
 
-@pytest.mark.slow
 async def test_every_gateway_of_a_group_serves_the_good_copy_which_replaces_the_bad_one(tmp_path):
     async with group(tmp_path) as zone:
         image = await zone["b"].create_active(DATA)

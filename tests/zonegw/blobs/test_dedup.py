@@ -87,6 +87,7 @@ async def rotation(zone):
     return images[3]
 
 
+@pytest.mark.slow
 async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gateway(tmp_path):
     async with running(tmp_path, more=STORE) as zone:
         image = await zone.get((await rotation(zone))["self"])

@@ -424,16 +424,19 @@ async def lives(directory, seeds, damage=0):
 COUNTS = [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", COUNTS)
 async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost_databases(tmp_path, count):
     await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", COUNTS)
 async def test_damage_to_trusted_packs_is_found_and_every_image_is_whole_again(tmp_path, count):
     await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count), damage=2)
 
 
+@pytest.mark.slow
 async def test_sweeps_alone_free_all_that_was_deleted_or_left_unfinished(tmp_path, store):
     for seed in range(1000 * SEED, 1000 * SEED + 3):
         world = World(rng := random.Random(seed), store, tmp_path)
@@ -474,6 +477,7 @@ async def test_a_backup_that_ends_while_its_servers_last_one_is_removed_keeps_it
         await world.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_pack_that_is_healed_in_part_does_not_pass_for_whole(tmp_path, store, monkeypatch, seed):
     monkeypatch.setattr(writer, "PACK_BYTES", 1 << 20)

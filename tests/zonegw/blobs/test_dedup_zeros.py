@@ -11,6 +11,7 @@ from zonegw.blobs.dedup import layout, writer
 from zonegw.blobs.dedup.pack_store import PackStore
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEED, SEED + 8))
 async def test_bytes_digests_and_chunks_do_not_depend_on_how_the_zeros_arrive(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 100_000)

@@ -70,6 +70,7 @@ async def test_data_that_an_image_lost_during_their_fetch_reach_the_client_and_n
     assert leftovers(fra) == ({}, [], [])
 
 
+@pytest.mark.slow
 async def test_data_of_an_image_that_left_the_zones_tenants_during_their_fetch_are_not_kept(
     cluster: Registry, tmp_path: Path
 ) -> None:

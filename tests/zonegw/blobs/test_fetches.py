@@ -122,6 +122,7 @@ async def test_images_that_do_not_fit_alone_or_together_are_served_by_a_busy_zon
         await fra.data(images[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 150}])
 async def test_a_zone_that_is_cut_off_evicts_nothing_for_data_that_it_can_not_get(fra, ams):
     here, there = [await remote(fra, ams, byte * 100) for byte in (b"a", b"b")]
@@ -146,6 +147,7 @@ async def test_zeros_are_holes_and_damaged_pinned_data_are_fetched_again(fra, am
     assert cache.path(key).read_bytes() == data
 
 
+@pytest.mark.slow
 async def test_what_is_known_of_a_location_is_checked(fra, ams):
     image, cache = await remote(fra, ams, b"data"), fra.gateway.blobs.cache
     (location,) = fra.gateway.db.catalogue.get(fra.gateway.store.read(), image["id"])["locations"]

@@ -11,6 +11,8 @@ from tests.zonegw.imports.test_imports import files, imported, job_is_over, meth
 from zonegw.copies.steps import totals
 from zonegw.errors import DataUnavailable, NotFound
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 NOISE = random.Random(1).randbytes(3 * MIB)
 COPY = method("copy-image")
@@ -120,7 +122,6 @@ async def test_prefetch_fills_the_store_that_it_names(tmp_path, cluster, fra):
         assert not ams.gateway.machine.blobs.cached.all()
 
 
-@pytest.mark.slow
 async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tmp_path, cluster, client, fra):
     await client.raise_level()
     image = await fra.create_active(NOISE)
@@ -146,7 +147,6 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
         assert len(zone.holders(NOISE)) == 2
 
 
-@pytest.mark.slow
 async def test_a_delete_withdraws_no_copy_that_a_rule_has_made(client, fra, ams):
     await client.raise_level()
     await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})

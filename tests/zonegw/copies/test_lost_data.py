@@ -95,6 +95,7 @@ async def test_lost_data_are_reported_whatever_the_policy_allows_clients(
         assert await lost(client) == [image["id"]]
 
 
+@pytest.mark.slow
 async def test_a_file_system_that_is_not_mounted_loses_no_image(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ def files(zone):
     return list(zone.gateway.config.data_dir.glob("data/??/*"))
 
 
+@pytest.mark.slow
 async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_rest_is_listed(tmp_path, cluster, client):
     in_ams = {"registry": cluster, "zone": "ams", **PROMPT}
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
@@ -86,6 +87,7 @@ async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_re
         assert len(files(ams)) == 2
 
 
+@pytest.mark.slow
 async def test_copies_leave_the_quota_to_the_next_backup(tmp_path, cluster, client):
     options = {"registry": cluster, "more": "[quotas]\nimage_size_total = 2", **PROMPT}
     async with running(tmp_path / "fra", **options) as fra, running(tmp_path / "ams", zone="ams", **options) as ams:

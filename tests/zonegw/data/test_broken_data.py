@@ -25,6 +25,8 @@ from zonegw.errors import DataUnavailable
 from zonegw.stores import file_writer
 from zonegw.stores.disk import Disk, File
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(3 * MIB + 7)
 MD5 = hashlib.md5(BLOB)
 
@@ -235,7 +237,6 @@ async def torn(zone: Zone, image: dict[str, Any]) -> bytes:
     raise AssertionError("the download ended as if it were complete")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"fetch_outage_max_s": 0.1, "retry_delay_min_s": 0.01}])
 async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and_a_retry_resumes(
     fra: Zone, ams: Zone, tmp_path: Path

@@ -19,6 +19,8 @@ from zonegw.stores import file_writer
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 
 def location(zone: Zone, image: dict[str, Any]) -> Location:
     found: Location = zone.known(image)["locations"][0]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.harness.gateway import Zone
 from tests.zonegw.imports.test_imports import files
 
@@ -35,6 +37,7 @@ async def test_a_store_whose_identity_can_not_be_read_has_lost_nothing(fra: Zone
     assert fra.gateway.copies.lost_data.count == 0
 
 
+@pytest.mark.slow
 async def test_data_of_other_zones_stream_past_a_cache_that_fails(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(b"good", name="n")
     await ams.seen(image, status="active")

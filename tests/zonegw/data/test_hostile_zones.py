@@ -24,6 +24,8 @@ from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 READY = '{"zone": "ams"}'
 TWO_STORES = "".join(
@@ -85,7 +87,6 @@ async def upload_to_ams(fra: Zone) -> int:
 # -- answers ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zone, attacker: Attacker) -> None:
     answers: dict[str, bytes] = {}
 
@@ -110,7 +111,6 @@ async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zon
         assert await upload_to_ams(fra) == 503, answers["PUT"][:40]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"fetch_idle_max_s": 0.3}])
 async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -130,7 +130,6 @@ async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -
             pass
 
 
-@pytest.mark.slow
 async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Attacker) -> None:
     """Otherwise another zone could send requests into this zone's network."""
     asked: list[str] = []
@@ -155,7 +154,6 @@ async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Att
     assert asked == []
 
 
-@pytest.mark.slow
 async def test_no_more_of_lost_data_is_taken_than_the_image_has(
     fra: Zone, attacker: Attacker, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -235,7 +233,6 @@ async def test_data_that_are_registered_falsely_still_count_as_the_senders(
 # -- sums ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_a_usage_beyond_64_bits_is_counted_and_taken_back(fra: Zone, attacker: Attacker) -> None:
     """The registry bounds the sum of active copies only, and a gateway counts the missing ones too."""
     size = (1 << 53) - 1

@@ -231,6 +231,7 @@ async def test_v1_refuses_unsafe_data(zone: Zone) -> None:
     assert image["virtual_size"] == disks.GIB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("declared", ["qcow2", "raw"])
 @pytest.mark.parametrize("safe", [True, False])
 async def test_staged_and_downloaded_data_are_inspected_before_their_import(

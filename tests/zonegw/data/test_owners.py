@@ -27,6 +27,7 @@ async def evil() -> AsyncIterator[bytes]:
     yield b"EVIL"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["delete", "remove"])
 async def test_data_stay_if_another_image_that_names_their_key_goes(fra: Zone, client: Client, how: str) -> None:
     """The registry does not know yet to which image the key belongs: its create waits in the zone's queue."""
@@ -52,6 +53,7 @@ async def test_data_stay_if_another_image_that_names_their_key_goes(fra: Zone, c
     assert fra.known(in_flight)
 
 
+@pytest.mark.slow
 async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone, ams: Zone, client: Client) -> None:
     """The sender registers them with the digest that the image has, not with their own."""
     await fra.drained()

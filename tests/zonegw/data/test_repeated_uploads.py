@@ -29,6 +29,8 @@ from zonegw.identity.static_tokens import create_token
 from zonegw.images.images import Changes
 from zonegw.main import Gateway
 
+pytestmark = pytest.mark.slow
+
 MIB, GIB = 1 << 20, 1 << 30
 DATA = random.Random(1).randbytes(700 * 512)
 SIZE = "X-OpenStack-Image-Size"
@@ -91,7 +93,7 @@ def a_disk(rng):
     ])  # fmt: skip
 
 
-@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.slow) for part in (1, 2))])
+@pytest.mark.parametrize("part", range(3))
 async def test_after_any_failure_and_from_any_offset_the_image_is_whole_or_not_active(tmp_path, part):
     rng, cases, whole = random.Random(f"{SEED} {part}"), [], 0
     nova = create_token(tmp_path / "tokens.json", user="nova", project="demo", roles=["member", "service"])
@@ -238,7 +240,6 @@ for upload in (with_glanceclient, with_keystoneauth):
 """
 
 
-@pytest.mark.slow
 async def test_real_clients_make_placeholders_and_their_empty_retries_are_refused(tmp_path):
     setup.prepare(setup.CLIENTS)
     (file := tmp_path / "disk").write_bytes(DATA)
@@ -301,7 +302,6 @@ async def test_uploads_wait_for_a_store_that_is_away_at_their_beginning_or_end(t
         assert [await zone.data(one.image) for one in (earlier, later)] == [DATA * 12, DATA]
 
 
-@pytest.mark.slow
 async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
     async with running(tmp_path) as zone:
         with away(tmp_path / "data" / "data"):
@@ -310,7 +310,6 @@ async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
         assert await held.finish() == 204
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("more", ["", DEDUPLICATING], ids=["whole", "deduplicated"])
 async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_leader(tmp_path, more):
     async with group(tmp_path, "abC", more=more, rules="leader_wait_s = 0.1") as zone:
@@ -338,7 +337,6 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
         assert [await zone["a"].data(image) for image in images] == [DATA] * 4
 
 
-@pytest.mark.slow
 async def test_without_a_majority_the_requests_before_the_upload_of_a_backup_wait_too(tmp_path):
     async with group(tmp_path, "ab", rules="leader_wait_s = 0.1", images="stale_reads = true") as zone:
         backup, other = await zone["b"].create(image_type="backup"), await zone["b"].create()
@@ -386,7 +384,6 @@ async def test_haproxy_tells_of_an_attempt_that_no_gateway_has_seen(tmp_path):
         wiring.release()
 
 
-@pytest.mark.slow
 async def test_the_whole_group_remembers_a_failed_attempt_also_under_a_new_leader(tmp_path):
     rules = "leader_wait_s = 0.5\ndrain_max_s = 0.1"
     async with group(tmp_path, "abc", upload_wait_max_s=0.5, shutdown_grace_s=0.1, rules=rules) as zone:

@@ -29,10 +29,11 @@ from tests.zonegw.sync.test_drainer import hold
 from zonegw.errors import DataUnavailable, GatewayError, StorageFull
 from zonegw.stores.interface import Stored, mint_key
 
+pytestmark = pytest.mark.slow
+
 TO_AMS = OCTETS | {"X-Image-Meta-Store": "ams"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"store_probe_keep_s": 1e-6}])
 async def test_zones_are_listed_as_stores_and_the_own_zone_is_the_default(fra: Zone, ams: Zone) -> None:
     rows = (await fra.get("/v2/info/stores"))["stores"]
@@ -48,7 +49,6 @@ async def test_zones_are_listed_as_stores_and_the_own_zone_is_the_default(fra: Z
     assert [row["reachable"] for row in rows] == ["true", "false"]
 
 
-@pytest.mark.slow
 async def test_an_upload_for_another_zones_store_goes_there_and_nowhere_else(fra: Zone, ams: Zone) -> None:
     image = await fra.create(name="n", **FORMATS)
     assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
@@ -63,7 +63,6 @@ async def test_an_upload_for_another_zones_store_goes_there_and_nowhere_else(fra
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_an_upload_to_an_unknown_or_unreachable_store_is_refused(fra: Zone, ams: Zone) -> None:
     image = await fra.create(name="n", **FORMATS)
     unknown = OCTETS | {"X-Image-Meta-Store": "nowhere"}
@@ -77,7 +76,6 @@ async def test_an_upload_to_an_unknown_or_unreachable_store_is_refused(fra: Zone
     assert fra.gateway.store.read().count("uploads") == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"data_store_max_bytes": 1000}])
 async def test_an_upload_to_a_full_store_of_another_zone_fails_with_507_and_leaves_nothing(
     fra: Zone, ams: Zone
@@ -88,7 +86,6 @@ async def test_an_upload_to_a_full_store_of_another_zone_fails_with_507_and_leav
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_an_interrupted_upload_leaves_nothing_in_the_other_zone(fra: Zone, ams: Zone) -> None:
     image = await fra.create(name="n", **FORMATS)
     begun = asyncio.Event()
@@ -107,7 +104,6 @@ async def test_an_interrupted_upload_leaves_nothing_in_the_other_zone(fra: Zone,
     assert (await fra.get(image["self"]))["status"] == "queued"
 
 
-@pytest.mark.slow
 async def test_remote_uploads_that_a_crash_left_unregistered_are_withdrawn(cluster: Registry, tmp_path: Path) -> None:
     """The crash happens between the other zone's response and the transaction that gives the data to an image."""
 
@@ -122,7 +118,6 @@ async def test_remote_uploads_that_a_crash_left_unregistered_are_withdrawn(clust
             await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_only_the_sender_can_withdraw_a_remote_upload_and_only_before_an_image_owns_it(
     fra: Zone, ams: Zone
 ) -> None:
@@ -138,7 +133,6 @@ async def test_only_the_sender_can_withdraw_a_remote_upload_and_only_before_an_i
     assert ams.gateway.blobs.own_stores.local.exists(own_key)
 
 
-@pytest.mark.slow
 async def test_a_staged_image_is_imported_to_all_stores_at_once(fra: Zone, ams: Zone, client: Client) -> None:
     image = await staged(fra, BLOB)
     shown = await imported(fra, image, method("glance-direct") | {"all_stores": True})
@@ -150,7 +144,6 @@ async def test_a_staged_image_is_imported_to_all_stores_at_once(fra: Zone, ams: 
     assert (await client.get_image(image["id"]))["version"] == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("must_succeed", [True, False])
 async def test_an_unreachable_store_fails_the_import_unless_partial_success_is_allowed(
     fra: Zone, ams: Zone, must_succeed: bool
@@ -168,7 +161,6 @@ async def test_an_unreachable_store_fails_the_import_unless_partial_success_is_a
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_an_image_is_copied_to_another_zone_and_from_there(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(BLOB, name="n")
     assert await start(fra, image, method("copy-image") | {"stores": ["fra"]}) == 400
@@ -185,7 +177,6 @@ async def test_an_image_is_copied_to_another_zone_and_from_there(fra: Zone, ams:
     await ams.seen(other, stores={"fra", "ams"})
 
 
-@pytest.mark.slow
 async def test_a_copy_with_a_wrong_checksum_is_discarded(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(BLOB, name="n")
     await fra.data(image)  # its zone checks the file now, and not again today
@@ -197,7 +188,6 @@ async def test_a_copy_with_a_wrong_checksum_is_discarded(fra: Zone, ams: Zone) -
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_location(
     fra: Zone, ams: Zone, cluster: Registry
 ) -> None:
@@ -218,7 +208,6 @@ async def test_a_copy_is_removed_by_its_zone_after_the_registry_removed_the_loca
     assert await ams.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_data_reach_another_zone_while_the_registry_is_away(fra: Zone, ams: Zone, cluster: Registry) -> None:
     await cluster.stop("a")
     await fra.cut_off()
@@ -234,7 +223,6 @@ async def test_data_reach_another_zone_while_the_registry_is_away(fra: Zone, ams
     assert await ams.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_locations_are_shown_where_configured_to_clients_whose_policy_allows_it(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -291,7 +279,6 @@ async def test_data_that_are_still_arriving_are_withdrawn_later(fra: Zone, ams: 
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_data_in_another_zone_follow_an_image_that_was_created_again(
     fra: Zone, ams: Zone, client: Client
 ) -> None:
@@ -311,7 +298,6 @@ async def test_data_in_another_zone_follow_an_image_that_was_created_again(
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_a_late_withdrawal_takes_no_data_from_an_image_that_was_undeleted(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -338,7 +324,6 @@ async def test_a_late_withdrawal_takes_no_data_from_an_image_that_was_undeleted(
         assert await ams.data({"self": f"/v2/images/{made['uuid']}"}) == BLOB
 
 
-@pytest.mark.slow
 async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_removed_with_them(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -365,7 +350,6 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
         await until(lambda: len(files(ams)) == 2, "the data of the deleted image to go")
 
 
-@pytest.mark.slow
 async def test_a_copy_for_an_image_that_was_deleted_meanwhile_is_withdrawn(fra: Zone, ams: Zone) -> None:
     begun, goes_on = asyncio.Event(), asyncio.Event()
     write = ams.gateway.blobs.own_stores.local.write
@@ -398,7 +382,6 @@ async def test_an_import_to_zones_that_do_not_answer_is_refused_at_once(fra: Zon
     assert (await fra.get(image["self"])).get("os_glance_importing_to_stores", "") == ""
 
 
-@pytest.mark.slow
 async def test_a_remote_upload_that_was_altered_on_the_way_is_not_used(fra: Zone, ams: Zone) -> None:
     write = ams.gateway.blobs.own_stores.local.write
 
@@ -416,7 +399,6 @@ async def test_a_remote_upload_that_was_altered_on_the_way_is_not_used(fra: Zone
     await no_bytes(ams)
 
 
-@pytest.mark.slow
 async def test_removing_both_copies_at_the_same_time_leaves_one(fra: Zone, ams: Zone, client: Client) -> None:
     image = await fra.create_active(BLOB, name="n")
     await imported(fra, image, method("copy-image") | {"stores": ["ams"]})
@@ -434,7 +416,6 @@ async def test_removing_both_copies_at_the_same_time_leaves_one(fra: Zone, ams: 
     assert [row["reason"]["code"] for row in parked] == ["invalid"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"prune_batch_max": 2}])
 async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_image_owns_them(
     fra: Zone, ams: Zone
@@ -449,7 +430,6 @@ async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_imag
     assert len(files(ams)) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"remote_uploads_max_bytes": 100}])
 async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
     fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch
@@ -473,7 +453,6 @@ async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
     assert len(files(ams)) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"remote_uploads_max_bytes": 100}])
 async def test_uploads_of_a_zone_that_run_at_the_same_time_have_one_bound(fra: Zone, ams: Zone) -> None:
     begun, go_on = [], asyncio.Event()

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.harness.gateway import running
 from zonegw.database import origin
 
@@ -13,6 +15,7 @@ async def effective(zone):
     return [origin.holds_public(replace(config, hold_public=value), read) for value in (True, False, "if-new")]
 
 
+@pytest.mark.slow
 async def test_a_new_database_holds_the_public_images_and_an_upgraded_one_does_not(cluster, tmp_path):
     async with running(tmp_path / "fra", registry=cluster) as fra:
         assert await effective(fra) == [True, False, True]

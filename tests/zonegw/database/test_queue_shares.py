@@ -44,6 +44,7 @@ async def write(zone: Zone, kind: str, image: dict[str, Any]) -> int:
     return await zone.status(method, target, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["create", "patch", "tag", "member", "upload", "delete"])
 async def test_a_project_leaves_the_last_places_of_the_queue_to_others(tmp_path: Path, kind: str) -> None:
     async with running(tmp_path, queue_depth_max=20) as zone:

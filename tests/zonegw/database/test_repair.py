@@ -20,6 +20,7 @@ def is_repaired(txn):
     return not repair.is_due(txn) and not usage.is_doubted(txn)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "in_group"), [*((seed, False) for seed in range(6)), (6, True), (7, True)])
 def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, log, tmp_path, monkeypatch, seed, in_group):
     if in_group:

@@ -73,6 +73,7 @@ def seen(txn: Txn, chance: random.Random) -> list[Any]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_use_cases_read_the_same_as_at_a_single_gateway(log: Log, tmp_path: Path, seed: int) -> None:
     chance, replicated = random.Random(seed), leader(log, tmp_path)

@@ -26,6 +26,7 @@ def valid_for_the_registry(command: dict[str, Any]) -> None:
     commands.validate(command | ({"image": image} if image else {}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", BODIES)
 async def test_a_create_that_a_zone_acknowledges_is_valid_for_the_registry(zone: Zone, body: dict[str, Any]) -> None:
     status = await zone.status("POST", "/v2/images", json=body)

@@ -95,6 +95,7 @@ async def test_the_estimate_covers_members_and_locations_of_the_usual_kind(fra: 
     assert len(pack(registered)) <= sizes.row_bytes(registered)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "locations"),
     [

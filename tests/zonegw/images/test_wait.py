@@ -64,6 +64,7 @@ async def test_a_write_without_an_answer_in_time_has_an_unknown_outcome_and_stay
 TIMEOUTS = ("0", "31", "x", "-1", "nan", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", ["wait=disk", "wait=", *(f"wait=registry&timeout={text}" for text in TIMEOUTS)])
 async def test_an_invalid_wait_is_refused_before_anything_is_written(zone: Zone, query: str) -> None:
     assert (await asked(zone, "POST", f"/v2/images?{query}", json={"name": "n"}))[0] == 400

@@ -109,6 +109,7 @@ async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:
             assert (await zone.get(image["self"]))["status"] == "queued"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "status"),
     [
@@ -208,6 +209,7 @@ async def test_the_image_shows_that_it_is_being_imported(tmp_path: Path) -> None
         assert (await zone.get(image["self"]))["os_glance_importing_to_stores"] == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/missing", "/torn", "/loop", "/redirect?to=ftp://x/y", "/redirect?to=http://[/"])
 async def test_a_failed_web_download_leaves_a_queued_image_and_a_message(tmp_path: Path, path: str) -> None:
     async with web_source(BLOB) as source, running(tmp_path, more=source.allowed()) as zone:

@@ -47,6 +47,7 @@ async def place(zone: Zone, image: dict[str, Any], user: str = "root") -> str:
     return str(location["url"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [{}, {"validation_data": DIGEST}, {"validation_data": {}}])
 async def test_the_owner_adds_data_from_the_web(zone: Zone, source: WebSource, known: dict[str, Any]) -> None:
     image = await added(zone, await zone.create(**FORMATS), source.url("/image"), **known)
@@ -84,6 +85,7 @@ async def test_a_location_gives_no_data_that_the_client_may_not_download(zone: Z
     assert await add(zone, image, private, user="root") == 202
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", [*ELSEWHERE, f"http://{INTERNAL}/image"])
 async def test_data_in_stores_of_others_are_refused_so_that_cinder_uploads_them(zone: Zone, url: str) -> None:
     """Cinder uploads the data after a 400, and gives up after a 403 or 409."""
@@ -101,6 +103,7 @@ async def test_only_services_and_owners_add_locations_and_only_once(zone: Zone, 
     assert await add(zone, image, source.url("/image")) == 409
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [[], {}, {"url": 1}, {"url": "x", "validation_data": 1}, {"url": "x", "validation_data": {"os_hash_value": "ab"}},

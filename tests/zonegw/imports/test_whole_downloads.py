@@ -38,6 +38,7 @@ def downloaded(url, loop=Loop):
         return runner.run(slowly())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", [Loop, asyncio.new_event_loop])
 @pytest.mark.parametrize("framing", FRAMINGS)
 def test_all_data_of_a_server_that_closes_at_once_arrive(tls, framing, loop):

@@ -7,6 +7,7 @@ from collections import Counter
 from random import Random
 
 import msgspec
+import pytest
 
 from raftreg.service.server_description import described
 from raftreg.state import places, queries
@@ -141,6 +142,7 @@ class History:
         return [server["state"] for server in report]
 
 
+@pytest.mark.slow
 def test_report_and_planner_agree_after_each_step_of_generated_histories(tmp_path):
     met = Counter()
     for seed in range(SEEDS):

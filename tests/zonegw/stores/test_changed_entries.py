@@ -20,6 +20,8 @@ from tests.zonegw.stores import test_rbd
 from zonegw.cli.main import main
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 ACCEPTED, REFUSED = 0, 2
 pool = test_rbd.pool
 

@@ -106,6 +106,7 @@ async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_
         assert await zone.data(image) == BLOB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["stat", "open", "fstat", "sendfile"])
 async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tmp_path: Path, call: str) -> None:
     def is_open() -> bool:

@@ -79,6 +79,7 @@ async def test_an_upload_can_not_send_more_than_it_announces():
             await anext(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [None, 1, 160_000 * MIB + 1, Limits().image_max_bytes])
 def test_every_image_fits_into_parts_that_s3_accepts(size):
     sizes = [part_bytes(Limits(), index, size) for index in range(10_000)]

@@ -12,6 +12,8 @@ from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import BLOB, imported, method, staged
 from zonegw.blobs.mounts import IDENTITY_FILE
 
+pytestmark = pytest.mark.slow
+
 
 def entry(name: str, *, default: bool = False) -> str:
     return f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\ndefault = {str(default).lower()}\n'
@@ -106,7 +108,6 @@ async def test_a_client_chooses_the_store_that_a_download_tries_first(tmp_path: 
         assert await zone.data(image, params={"prefer": "fra.fast"}, headers={"Range": "bytes=0-0"}) == b"d"
 
 
-@pytest.mark.slow
 async def test_a_remote_upload_goes_to_the_chosen_store(cluster: Registry, tmp_path: Path) -> None:
     async with (
         running(

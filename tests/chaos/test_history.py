@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
@@ -11,7 +11,13 @@ from chaos.checker import history
 from chaos.checker.history import BadHistory, History
 
 
-def test_what_was_written_is_read_back_in_order_of_invocation(tmp_path: Path) -> None:
+@pytest.fixture
+def log(tmp_path):
+    with closing(History(tmp_path / "history.jsonl")) as log:
+        yield log
+
+
+def test_what_was_written_is_read_back_in_order_of_invocation(tmp_path) -> None:
     log = History(tmp_path / "history.jsonl")
     first = log.invoke("ams-1", "create", uuid="one")
     second = log.invoke("ams-2", "create", uuid="two")
@@ -29,16 +35,14 @@ def test_what_was_written_is_read_back_in_order_of_invocation(tmp_path: Path) ->
     assert not three.acknowledged
 
 
-def test_an_operation_of_unknown_outcome_precedes_nothing(tmp_path: Path) -> None:
-    log = History(tmp_path / "history.jsonl")
+def test_an_operation_of_unknown_outcome_precedes_nothing(log) -> None:
     log.info(log.invoke("ams-1", "create", uuid="one"))
     log.ok(log.invoke("ams-1", "create", uuid="two"))
     one, two = history.read(log.path)
     assert not one.precedes(two)
 
 
-def test_a_line_cut_short_by_the_death_of_the_writer_is_passed_over(tmp_path: Path) -> None:
-    log = History(tmp_path / "history.jsonl")
+def test_a_line_cut_short_by_the_death_of_the_writer_is_passed_over(log) -> None:
     log.ok(log.invoke("ams-1", "create", uuid="one"))
     whole = log.path.read_bytes()
     log.path.write_bytes(whole[:-10])
@@ -46,8 +50,7 @@ def test_a_line_cut_short_by_the_death_of_the_writer_is_passed_over(tmp_path: Pa
     assert operation.outcome == "info"
 
 
-def test_many_threads_may_write_one_history(tmp_path: Path) -> None:
-    log = History(tmp_path / "history.jsonl")
+def test_many_threads_may_write_one_history(log) -> None:
 
     def client(name: str) -> None:
         for _ in range(50):
@@ -79,8 +82,7 @@ def test_a_history_that_makes_no_sense_is_refused_with_its_line(line: bytes) -> 
         history.parse([good, line])
 
 
-def test_an_operation_completes_once(tmp_path: Path) -> None:
-    log = History(tmp_path / "history.jsonl")
+def test_an_operation_completes_once(log) -> None:
     operation = log.invoke("ams-1", "create")
     log.ok(operation)
     with pytest.raises(BadHistory):

@@ -51,6 +51,6 @@ def pytest_terminal_summary(terminalreporter, config):
     record = config.getoption("costs")
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text("".join(f"{s:.2f}\t{name}\n" for name, s in files.most_common() + _seconds.most_common()))
-    terminalreporter.section(f"{files.total():.0f} s of processor time; all files and tests are in {record}")
+    terminalreporter.section(f"{files.total():.0f} s of CPU time; all files and tests are in {record}")
     for name, seconds in files.most_common(SHOWN_FILES):
         terminalreporter.line(f"{seconds:6.1f} s  {name}")

@@ -142,7 +142,9 @@ def test_the_gateways_own_requests_are_distinguished_from_those_of_clients() -> 
 
 def load_of(tmp_path: Path) -> ImageLoad:
     """One image that was created, updated twice, shared and deleted, as its client saw the answers."""
-    load = ImageLoad(ImagesApi(Zone("", "")), "fra-1", History(tmp_path / "history"), 1, seed=1)
+    history = History(tmp_path / "history")
+    history.close()
+    load = ImageLoad(ImagesApi(Zone("", "")), "fra-1", history, 1, seed=1)
     load.images.append(CreatedImage(1, "u", random.Random(1), "client", steps=2, shared=True, deleted=True))
     return load
 

@@ -23,6 +23,7 @@ from raftreg.service.listener_limits import ListenerLimits
 WAIT_S = 20.0
 HOST = "127.0.0.1"
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+WRITERS = []
 
 
 class Service(asyncio.Protocol):
@@ -56,8 +57,13 @@ def run(request: pytest.FixtureRequest) -> Callable[[Awaitable[None]], None]:
     """Run a coroutine in a new event loop of one kind."""
 
     async def bounded(test: Awaitable[None]) -> None:
-        async with asyncio.timeout(WAIT_S):
-            await test
+        try:
+            async with asyncio.timeout(WAIT_S):
+                await test
+        finally:
+            for writer in WRITERS:
+                writer.transport.abort()
+            WRITERS.clear()
 
     def run(test: Awaitable[None]) -> None:
         with asyncio.Runner(loop_factory=request.param) as runner:
@@ -79,8 +85,9 @@ async def listening(
         connections.close()
 
 
-async def connect(port: int, *lines: str) -> Client:
-    reader, writer = await asyncio.open_connection(HOST, port)
+async def connect(port: int, *lines: str, tls: ssl.SSLContext | None = None) -> Client:
+    reader, writer = await asyncio.open_connection(HOST, port, ssl=tls)
+    WRITERS.append(writer)
     for line in lines:
         assert await ask((reader, writer), line)
     return reader, writer
@@ -192,7 +199,7 @@ def test_silent_connections_end_before_their_tls_handshake(
             silent = [await connect(port) for _ in range(20)]
             assert all([await is_ended(client) for client in silent[:16]])
             context = certificates.client_context(tls)
-            client = await asyncio.open_connection(HOST, port, ssl=context)
+            client = await connect(port, tls=context)
             assert await ask(client, "hello")
             assert connections.open <= 4
 
@@ -207,7 +214,7 @@ def test_a_stop_passes_a_connection_that_was_closed_twice(
         failures = []
         asyncio.get_running_loop().set_exception_handler(lambda _loop, context: failures.append(context))
         async with listening(certificates.server_context(tls)) as (_, _, port):
-            client = await asyncio.open_connection(HOST, port, ssl=certificates.client_context(tls))
+            client = await connect(port, tls=certificates.client_context(tls))
             assert all([await ask(client, line) for line in lines])
             assert await is_ended(client)
         assert failures == []
@@ -231,7 +238,7 @@ def test_the_certificate_makes_a_caller_known_before_its_first_request(
     async def test() -> None:
         async with listening(certificates.server_context(tls), connections_max=6) as (_, _, port):
             context = certificates.client_context(tls)
-            clients = [await asyncio.open_connection(HOST, port, ssl=context) for _ in range(3)]
+            clients = [await connect(port, tls=context) for _ in range(3)]
             assert all([await ask(client, "hello") for client in clients])
             silent = [await connect(port) for _ in range(20)]
             assert all([await is_ended(client) for client in silent[:17]])
@@ -267,10 +274,10 @@ def test_a_certificate_gets_in_beside_many_handshakes_without_one(
             anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
             for _ in range(10):
-                stranger, _ = await asyncio.open_connection(HOST, port, ssl=anybody)
+                stranger, _ = await connect(port, tls=anybody)
                 with pytest.raises(ssl.SSLError):
                     await stranger.read()
-            client = await asyncio.open_connection(HOST, port, ssl=certificates.client_context(tls))
+            client = await connect(port, tls=certificates.client_context(tls))
             assert await ask(client, "hello")
             await until(lambda: connections.open == len(silent) + 1)
 
@@ -312,7 +319,7 @@ def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(
         context = certificates.client_context(tls) if secured else None
         async with listening(certificates.server_context(tls) if secured else None) as (connections, _, port):
             commit()
-            opened = await asyncio.gather(*(asyncio.open_connection(HOST, port, ssl=context) for _ in range(clients)))
+            opened = await asyncio.gather(*(connect(port, tls=context) for _ in range(clients)))
             assert all(await asyncio.gather(*(ask(client, "hello") for client in opened)))
             await asyncio.gather(*(connections.turn(protocol) for protocol in connections._by_protocol if not secured))
             assert commits < clients / 2

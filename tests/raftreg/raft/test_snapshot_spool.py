@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -59,7 +60,9 @@ def test_chunks_are_taken_as_they_are_written_and_the_last_is_known_as_the_last(
     taken += take_all(reader)
     assert [sequence for sequence, _ in taken] == list(range(len(taken)))
     assert [last for _, last in taken] == [False] * (len(taken) - 1) + [True]
-    assert take_all(SpoolReader(spool, 7))[0] == (7, False)
+    reader.close()
+    with closing(SpoolReader(spool, 7)) as reader:
+        assert take_all(reader)[0] == (7, False)
     store.close()
 
 
@@ -67,8 +70,8 @@ def test_a_spool_that_ends_early_is_not_taken_for_complete(store: Store, tmp_pat
     content = snapshot(store, tmp_path / "whole")
     spool = Spool(tmp_path / "short", 0.0, complete=True)
     spool.path.write_bytes(content[: len(content) // 2])
-    with pytest.raises(Malformed, match="ends before"):
-        take_all(SpoolReader(spool))
+    with pytest.raises(Malformed, match="ends before"), closing(SpoolReader(spool)) as reader:
+        take_all(reader)
     store.close()
 
 

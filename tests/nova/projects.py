@@ -119,7 +119,10 @@ class Tenant(User):
         return self.ask(f"{self.nova.url}/servers/detail")["servers"]
 
     def listed(self, collection):
-        return self.neutron(collection)[collection.replace("-", "_")]
+        rows = self.neutron(collection)[collection.replace("-", "_")]
+        for row in rows:  # Neutron lists a group's rules in any order
+            row.get("security_group_rules", []).sort(key=lambda rule: rule["id"])
+        return rows
 
     def run(self, line, status=0):
         """The operator's `zonegw server LINE` for this project; returns each server's line by name."""

@@ -198,7 +198,7 @@ def _write_rates(figures: Figures, run: str, page: Path) -> None:
 
 _PLOTS = (
     ("throughput.svg", "per_s", "Operations per second (more is better)"),
-    ("processor.svg", "cpu_us", "Processor time of all servers per operation, in µs (less is better)"),
+    ("processor.svg", "cpu_us", "CPU time of all servers per operation, in µs (less is better)"),
 )
 # Ours, and the next two systems. They differ for the colour-blind and in grey.
 _COLOURS = ("#0b62a4", "#e8a33d", "#c8c8c8")

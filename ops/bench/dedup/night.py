@@ -74,5 +74,5 @@ def _locked(home: Zone, pieces: Iterable[bytes]) -> Cost:
         raise Missing(f"it can't profile the gateway; that needs Linux, and often root: {said[-300:].strip()}")
     # A sample fails if the stack changes while it is read, so that thread had the lock.
     locked_s = sum(map(int, counts.groups())) / _SAMPLES_PER_S
-    what, whole = f"{_TITLE}: with the interpreter's lock", f"the upload, {rounded(upload_s)} s"
+    what, whole = f"{_TITLE}: holding the GIL", f"the upload, {rounded(upload_s)} s"
     return Cost(what, f"{rounded(locked_s)} s", whole, locked_s / upload_s, LOCKED_MAX)

@@ -45,7 +45,7 @@ async def measure(figures: Figures, backups: int) -> None:
                 oldest = list(threads.map(partial(_server, zone), servers))
             zone.settle()
             found.append([_requests(zone, oldest[turn], changes_leader=turn == 2) for turn in range(3)])
-        titles = ("the first sweep after the uploads", "a sweep after one delete", "the same with a change of leader")
+        titles = ("garbage collection after the uploads", "the same after one delete", "the same with a failover")
         for title, most, at_few, at_many in zip(titles, (None, MANY_TO_FEW_MAX, MANY_TO_FEW_MAX), *found, strict=True):
             what, compared = f"{many * _KEPT:,} backups: {title}", f"{few * _KEPT:,} backups, {at_few:,}"
             figures.add_costs(Cost(what, f"{at_many:,} requests", compared, at_many / at_few, most))

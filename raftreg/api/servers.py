@@ -115,7 +115,10 @@ class Servers(Handlers):
         refuse_unknown(request.query, _OF_READS)
         report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
-            message = f"the ID {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs"
+            message = (
+                f"the server {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs. "
+                "The registry learns names and new servers from `zonegw server backup`"
+            )
             raise errors.NotFound(message, code="server_not_found")
         return context.answer(request, {"servers": found})
 

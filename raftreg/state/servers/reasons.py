@@ -112,7 +112,9 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
     if _is_uuid(base := root["properties"].get("base_image_ref", "")):
         found = get_image(view, {"uuid": base})
-        if found is None or "deleted" in found or not set(holders(found)) - {verdict.group.zone}:
+        copies = found["locations"] if found and "deleted" not in found and found["size"] else []
+        # A prefetched copy counts too: its zone keeps it once the original is unreachable.
+        if not any(at["status"] == "active" and at["zone"] not in (None, verdict.group.zone) for at in copies):
             yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
 
 

@@ -354,6 +354,14 @@ def test_a_base_image_that_would_burn_is_noted(life):
     assert the_server(life)["notes"] == []
 
 
+def test_a_base_image_is_not_noted_while_another_zone_has_prefetched_it(life):
+    base = life.ok(create("base", status="active", size=1, locations=[location("base")], home_zone="fra"))
+    backup(life, to=["ams"], properties={"base_image_ref": base["uuid"]})
+    for prefetched, notes in ((location("held", "ams") | {"size": 1}, 0), (None, 1)):
+        life.ok({"op": "set_prefetched", "zone": "ams", "uuid": base["uuid"], "location": prefetched})
+        assert len(the_server(life)["notes"]) == notes
+
+
 def test_the_wait_for_a_copy_counts_from_the_backup_and_the_target_lists_it(life):
     number = life.ok(
         create("late", home_zone="fra", properties={"image_type": "backup", "instance_uuid": "web"})

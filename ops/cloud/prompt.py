@@ -27,6 +27,10 @@ The cloud keeps running. In another terminal, as root:
   {zonegw} server backup --os-cloud {home}-admin --volumes
   {zonegw} server restore --os-cloud {other}-admin --from {home} --create-networks --dry-run
 
+To follow docs/guide/demo.md and the rest of the manual, also set these. `zonegw status` then shows {other}.
+
+  export PATH=$PATH:{programs} RAFTREG_CONFIG={registry} ZONEGW_CONFIG={gateway}
+
 The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
 """
 _COMMANDS = f"""Type here:
@@ -43,7 +47,8 @@ def serve(cloud: Cloud) -> None:
     paths = {
         "clouds_yaml": cloud.clouds_yaml, "clients": setup.CLIENTS.python.parent, "logs": cloud.logs,
         "raftreg": Path(sys.executable).with_name("raftreg"), "registry": cloud.cluster.wiring.registry,
-        "zonegw": Path(sys.executable).with_name("zonegw"),
+        "zonegw": Path(sys.executable).with_name("zonegw"), "programs": Path(sys.executable).parent,
+        "gateway": cloud.cluster.wiring.gateway_dir(cloud.gateways(OTHER)[0]) / "zonegw.toml",
     }  # fmt: skip
     quoted = {name: shlex.quote(str(path)) for name, path in paths.items()}
     print(

@@ -22,6 +22,8 @@ SEARCHES = {
     "RPO": "guide/server-backups",
     "retention": "guide/nightly-backups",
     "base image": "guide/base-images",
+    "demo": "guide/demo",
+    "quickstart": "guide/demo",
     "high availability": "guide/groups",
 }
 

@@ -1,10 +1,12 @@
 """`make cloud` for a user who tries it, interrupts it, or lacks something."""
 
 import os
+import re
 import signal
 
 import pytest
 
+from chaos.checkout import ROOT
 from chaos.cluster import processes
 from chaos.cluster.state_file import stop_remaining
 from ops.cloud import machine
@@ -47,6 +49,36 @@ def test_the_printed_commands_work_and_ctrl_c_leaves_nothing(tmp_path):
         command.process.send_signal(signal.SIGINT)
         assert command.end() == 128 + signal.SIGINT
     assert not command.survivors()
+
+
+@with_a_cloud
+def test_the_tutorial_works_as_written(tmp_path):
+    page = (ROOT / "docs/guide/demo.md").read_text().replace(".run/cloud", str(tmp_path / "cloud"))
+    _, publish, at_risk, protect, restore, _ = re.findall(r"(?s)```text\n(.*?)\n```", page)
+    with make_cloud(tmp_path / "cloud", "--stay") as command:
+        command.read_until("stops the cloud")
+        exports = "".join(re.findall(r"  export .*\n", command.output))
+
+        def run(block):
+            """Status 5 says that a server needs attention."""
+            lines = "".join(f"{line} || test $? = 5\n" for line in block.splitlines())
+            return machine.run("sh", "-ec", exports + lines)
+
+        def shows(block, pattern):
+            last = block.splitlines()[-1]
+            return processes.wait_until(lambda: re.search(pattern, run(last)), machine.WAIT_MAX_S, 1)
+
+        assert "2 of 2" in run(publish)
+        run(at_risk)
+        assert shows(at_risk, r"state\W+volumes")
+        run(protect)
+        assert shows(protect, "2 safe")
+        command.type("burn")
+        command.read_until("is destroyed.")
+        assert re.search("(?s)new ID.*2 restored", run(restore))
+        assert shows(restore, "booted at record [1-9]")
+        command.type("stop")
+        assert command.end() == 0
 
 
 @with_a_cloud

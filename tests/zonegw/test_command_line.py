@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.gateway import Zone, running
+from tests.harness.gateway import Zone, running, settings
 from zonegw.cli.main import _status_table, main, parser
 
 
@@ -66,6 +66,11 @@ async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenth
     del document["quarantined"], document["images_lacking_data"]
     rows = dict(zip(*(map(str, column.cells) for column in _status_table(document).columns), strict=True))
     assert (rows["staleness"], rows["records set aside"]) == ("3 min", "unknown")
+
+
+def test_a_directory_stands_for_the_configuration_in_it(tmp_path):
+    settings(tmp_path)
+    assert main(["token", "list", "--config", str(tmp_path)]) == 0
 
 
 async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(

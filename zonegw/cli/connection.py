@@ -123,7 +123,8 @@ def config_file(arguments: argparse.Namespace) -> Path:
             f"there is no {PACKAGED_CONFIG}, or this user can't read it: name the configuration with --config FILE or "
             f"${CONFIG_VARIABLE}. `zonegw init` writes one"
         )
-    return Path(arguments.config or PACKAGED_CONFIG)
+    path = Path(arguments.config or PACKAGED_CONFIG)
+    return path / "zonegw.toml" if os.path.isfile(path / "zonegw.toml") else path
 
 
 def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

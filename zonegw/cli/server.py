@@ -348,7 +348,7 @@ def _report(
         "name": lambda one: one.name or one.server, "project": lambda one: one.project,
         "result": lambda one: one.result, "age": lambda one: None if one.age_s is None else _age(one.age_s),
         "flavor": lambda one: one.flavor, "networks": lambda one: ", ".join(one.networks),
-        "volumes": _volumes, "ID": lambda one: one.server,
+        "volumes": _volumes, "ID": lambda one: one.server, "new ID": lambda one: one.new_server,
     }  # fmt: skip
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
     table, floating = PlainTable(*columns), PlainTable("name", "project", "old floating IP", "new floating IP")

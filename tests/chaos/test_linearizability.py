@@ -203,6 +203,7 @@ def test_the_checker_agrees_with_trying_every_order(operations: list[Operation])
     assert (check_one("image", operations, Register()).result == LINEARIZABLE) == explained_by_brute_force(operations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_long_histories_of_a_correct_register_pass_and_one_stale_read_among_them_does_not(seed: int) -> None:
     operations = register_history(seed, 2000, clients=8)

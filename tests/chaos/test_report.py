@@ -87,6 +87,7 @@ def test_the_terminal_shows_the_same_result(result: str) -> None:
     assert "image data are unchanged" in output
 
 
+@pytest.mark.slow
 def test_the_page_stays_small_however_many_operations_clients_and_violations_there_are() -> None:
     history = long_history(20_000, clients=300)
     bad = Check("everything", "P1")

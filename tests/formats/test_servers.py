@@ -48,6 +48,7 @@ async def test_a_sweep_finishes_and_deleted_images_keep_their_periods_and_data(o
         assert await ams.data({"self": f"/v2/images/{restored['image']}"}) == data
 
 
+@pytest.mark.slow
 async def test_servers_keep_their_recovery_points_drills_and_descriptions(opened, tmp_path):
     _, client, ams = opened
     stored = json.loads((tmp_path / "servers.json").read_text())

@@ -64,6 +64,7 @@ def test_configurations_tokens_and_certificates_are_accepted(archive, tmp_path):
         assert (("commonName", "fra-1"),) in server.getpeercert()["subject"]
 
 
+@pytest.mark.slow
 @each("site")
 async def test_a_gateway_serves_its_image_files(archive, tmp_path):
     (unpack(archive, tmp_path) / "fra/data").rename(tmp_path / "data")

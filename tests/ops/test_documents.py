@@ -36,6 +36,7 @@ def test_only_what_is_wrong_is_named(tmp_path, page, text, wrong):
     assert [wrong in problem for problem in documents.problems(tmp_path)] == ([True] if wrong else [])
 
 
+@pytest.mark.slow
 def test_the_links_of_the_installed_manual_work_and_the_runbooks_are_where_alerts_look(tmp_path):
     shutil.copytree(ROOT / "ops" / "deploy", tmp_path / "raftreg")
     installed = tmp_path / "doc" / "raftreg"

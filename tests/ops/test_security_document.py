@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from raftreg.api import rights
 
 ROOT = Path(__file__).parents[2]
@@ -21,6 +23,7 @@ def threats() -> list[list[str]]:
     return rows[1:]
 
 
+@pytest.mark.slow
 def test_every_threat_names_tests_that_exist() -> None:
     for row in threats():
         assert len(row) == 4, row

@@ -27,6 +27,8 @@ from zonegw.cli.main import main as zonegw
 from zonegw.config.gateway import load
 from zonegw.identity.static_tokens import TokenFile
 
+pytestmark = pytest.mark.slow
+
 
 def said(command: Callable[[list[str]], int], *arguments: object, status: int = 0) -> str:
     """Run a command in this process; return its output and errors."""
@@ -66,7 +68,6 @@ def edit(file: Path, old: str, new: str) -> None:
     file.write_text(file.read_text().replace(old, new))
 
 
-@pytest.mark.slow
 def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
     said(zonegw, "init", "--join", token)
     config = load(file)
@@ -75,7 +76,6 @@ def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
     assert "is valid" in said(zonegw, "config", "check")
 
 
-@pytest.mark.slow
 def test_init_is_repeated_with_the_same_token_or_a_new_one(registry: Path, token: str, file: Path) -> None:
     said(zonegw, "init", "--join", token)
     before = {made: made.read_bytes() for made in file.parent.rglob("*.*")}

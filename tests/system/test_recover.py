@@ -151,6 +151,7 @@ def test_possible_losses_are_listed_before_anything_changes(survivor: Path) -> N
     assert "epoch 1" in offline(survivor)["note"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "epoch"), [("the right one", 3), ("another", 1)])
 def test_a_person_confirms_with_the_cluster_s_id(
     survivor: Path, monkeypatch: pytest.MonkeyPatch, typed: str, epoch: int

@@ -138,6 +138,7 @@ BAD_CREATES: list[tuple[Any, int]] = [
 ]
 
 
+@pytest.mark.slow
 async def test_bad_creates_are_refused_with_a_reason_and_leave_nothing(zone: Zone) -> None:
     for body, status in BAD_CREATES:
         async with zone.ask("POST", "/v2/images", json=body) as answer:

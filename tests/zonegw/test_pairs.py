@@ -173,6 +173,7 @@ def _parked(zone: Zone, images: dict[str, Image]) -> dict[str, list[str]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CELLS)
 def test_a_pending_write_meets_another_sides_change(played: Played, name: str) -> None:
     cell, shown = CELLS[name], played.shown[name]

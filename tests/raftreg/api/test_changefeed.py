@@ -23,6 +23,8 @@ from raftreg.config import Limits
 from raftreg.protocol import wire
 from tests.harness.registry import Http, Registry, registry, until
 
+pytestmark = pytest.mark.slow
+
 
 async def create(client: Client, count: int, **fields: Any) -> list[int]:
     made = [await client.create_image(attributes={"name": f"i{n}"}, **fields) for n in range(count)]
@@ -226,7 +228,6 @@ async def test_the_cache_of_encoded_changes_is_limited(cluster: Registry) -> Non
     assert sum(len(change.whole) for change in feed._encoded[True]._changes.values()) <= 2000
 
 
-@pytest.mark.slow
 async def test_only_a_consumer_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     limits = dataclasses.replace(Limits(), feed_buffer_max_bytes=16_384, feed_stall_max_s=0.5)
     async with registry(tmp_path, api_tls=False, limits=limits) as cluster, cluster.http() as http:
@@ -318,7 +319,6 @@ async def test_a_bootstrap_and_later_changes_give_the_whole_catalogue(client: Cl
     assert catalogue == {image["number"]: image for image in page["images"]}
 
 
-@pytest.mark.slow
 async def test_a_feed_continues_at_another_peer_without_gap_or_repetition(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         found: list[int] = []

@@ -18,6 +18,8 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL
 from tests.harness.registry import Http, Registry, registry
 
+pytestmark = pytest.mark.slow
+
 Message = dict[str, Any]
 A, B = "project-a", "project-b"
 
@@ -258,7 +260,6 @@ async def test_widening_a_filter_continues_at_another_peer(tmp_path: Path) -> No
 # -- refusals -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "said"),
     [

@@ -25,6 +25,8 @@ from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CH
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import READY_S, Registry, registry, until
 
+pytestmark = pytest.mark.slow
+
 PATH = f"{wire.PREFIX}/zones/ams/heartbeat"
 GOOD = wire.pack({"gateway": "ams-1", "level": FEATURE_LEVEL})
 
@@ -97,7 +99,6 @@ async def test_refusals_reach_the_gateway_with_their_reason(cluster: Registry) -
             await beat(gateway)
 
 
-@pytest.mark.slow
 async def test_heartbeats_follow_the_leader(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, beating(cluster) as gateway, cluster.client() as operator:
         first = await cluster.leader()
@@ -152,7 +153,6 @@ async def test_a_registry_without_the_websocket_gets_requests_and_is_not_asked_a
         assert await requests(cluster, "GET") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "message",
     [
@@ -175,7 +175,6 @@ async def test_anything_but_a_heartbeat_ends_the_connection(
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-@pytest.mark.slow
 async def test_a_silent_caller_loses_its_connection(tmp_path: Path) -> None:
     async with (
         registry(tmp_path, limits=Limits(connection_idle_max_s=2)) as cluster,

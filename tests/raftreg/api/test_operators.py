@@ -12,6 +12,8 @@ from raftreg.protocol import wire
 from tests.harness.registry import Http, Registry, registry
 from tests.raftreg.api.test_app import SESSION, create, session
 
+pytestmark = pytest.mark.slow
+
 
 async def test_operators_see_sessions_and_blocks_by_pages(http: Http) -> None:
     opened = (await http("POST", "sessions", session())).body
@@ -73,7 +75,6 @@ async def test_old_changes_are_removed_by_revision_in_several_steps(http: Http) 
     assert len((await http("GET", "images?limit=1000")).body["images"]) == 1000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", [{}, {"floor": 1, "age_s": 1}, {"age_s": -1}, {"floor": 0}, {"floor": "1"}])
 async def test_a_compaction_needs_either_a_floor_or_an_age(http: Http, body: dict[str, Any]) -> None:
     answer = await http("POST", "compact", body)

@@ -21,6 +21,8 @@ from raftreg.protocol import wire
 from raftreg.state.commands import OPS
 from tests.harness.registry import Http, Registry, registry, until
 
+pytestmark = pytest.mark.slow
+
 ROLES = {
     "operator": Subject("operator", "operator"), "peer": Subject("a", "peer"), "observer": Subject("o", "observer"),
     "gateway": Subject("ams-1", "gateway", "ams"), "client": Subject("app", "client"),
@@ -58,7 +60,6 @@ def test_every_route_and_every_command_has_its_rights() -> None:
     assert set(rights.COMMANDS) - {"heartbeat"} == OPS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("role", ROLES)
 async def test_each_role_gets_through_on_its_routes_only(cluster: Registry, tmp_path: Path, role: str) -> None:
     async with http(cluster, tmp_path, role) as ask:
@@ -145,7 +146,6 @@ async def test_only_a_current_voter_can_speak_for_a_gateway_and_only_to_the_lead
         assert (await former("GET", "digest")).status == 200
 
 
-@pytest.mark.slow
 async def test_a_change_names_the_peer_that_vouched_for_its_caller(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

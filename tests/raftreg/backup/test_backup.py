@@ -199,6 +199,7 @@ def test_another_format_is_named_with_what_to_do(file: Path, whole: bytes, versi
         backup_file.read_label(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_damaged_and_forged_backups_are_refused_with_a_reason(seed: int) -> None:
     """Half of them have valid checksums. `make soak ARGS=fuzz` tries more."""

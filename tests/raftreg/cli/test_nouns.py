@@ -118,6 +118,7 @@ def test_an_update_of_an_old_version_is_refused_if_the_same_attribute_changed(ru
     assert documented("image", "update", made["number"], "--min-disk", 3, "--base-version", 1)["min_disk"] == 3
 
 
+@pytest.mark.slow
 def test_tables_show_names_as_they_are(running: Path) -> None:
     made = documented("image", "create", "--name", "[bold]x[/]", "--owner", "tables")
     listed = said("image", "list", "--owner", "tables")

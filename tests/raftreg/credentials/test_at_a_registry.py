@@ -12,6 +12,7 @@ from tests.harness.gateway import until
 from tests.harness.registry import registry
 
 
+@pytest.mark.slow
 async def test_a_voter_that_has_moved_has_its_new_address_in_its_certificate(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
         leader = cluster.peers[await cluster.leader()]

@@ -337,6 +337,7 @@ async def test_new_files_are_used_once_they_fit_together(authority: Authority, t
 # -- revocation ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("stolen", ["server", "client"])
 @pytest.mark.parametrize("speaker", ["server", "client"])

@@ -61,6 +61,7 @@ def test_a_listener_gets_every_byte(contexts, size):
     assert uvloop.run(receive(), loop_factory=Loop) == DATA[:size]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [50_000, 300_000, 1 << 20])
 @pytest.mark.parametrize("framing", FRAMINGS)
 def test_an_http_client_gets_every_byte(contexts, framing, size):

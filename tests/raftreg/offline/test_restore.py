@@ -25,6 +25,8 @@ from tests.harness.registry import free_ports
 from tests.raftreg.backup.test_backup import fill
 from tests.raftreg.cli.test_main import peer_arguments
 
+pytestmark = pytest.mark.slow
+
 IMAGES = 5
 Restore = Callable[..., str]
 

@@ -346,6 +346,7 @@ def test_an_observer_that_reconnects_often_leaves_no_state_on_the_voter(make_clu
 # -- freshness ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [("from",), ("to",), ("from", "to")], ids=["hears-nothing", "is-not-heard", "both"])
 def test_an_isolated_observer_tells_truly_how_old_its_state_is(make_cluster: MakeCluster, lost: tuple[str]) -> None:
     cluster = observed(make_cluster, limits=LONG_LOG)

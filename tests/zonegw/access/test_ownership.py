@@ -14,6 +14,8 @@ from tests.harness.registry import registry
 from tests.zonegw.access.test_tenancy import NAMED, SENT, routes_of_images
 from zonegw.access.policy import DEFAULTS
 
+pytestmark = pytest.mark.slow
+
 NAMESPACES = "/v2/metadefs/namespaces"
 OWN_STATUS = "PUT /v2/images/{id}/members/{member}"
 
@@ -29,7 +31,6 @@ async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
             yield zone
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("visibility", ["public", "community", "shared"])
 async def test_no_route_lets_a_tenant_change_the_image_of_another(zone: Zone, visibility: str) -> None:
     queued = await zone.create(tags=["old"], **FORMATS)

@@ -23,6 +23,8 @@ from zonegw.images.query import ListQuery
 from zonegw.images.turns import Turns
 from zonegw.records import Image
 
+pytestmark = pytest.mark.slow
+
 UNFINISHED = [b"", b"GET /v2/images HTTP/1.1\r\nHost: x\r\nX-", b"\x16\x03\x01\x02\x00\x01"]
 
 
@@ -41,7 +43,6 @@ async def test_clients_with_a_token_are_served_beside_more_unfinished_requests_t
         assert "zonegw_connections_open" in metrics
 
 
-@pytest.mark.slow
 async def test_other_zones_are_served_beside_silent_connections(cluster: Registry, tmp_path: Path) -> None:
     limits = {"connections_max": 10}
     async with running(tmp_path / "fra", registry=cluster, **limits) as fra, contextlib.AsyncExitStack() as opened:
@@ -99,7 +100,6 @@ async def test_a_client_that_does_not_read_its_download_gives_its_place_back(tmp
                 await asyncio.sleep(0.01)
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_a_list_is_cut_off(tmp_path: Path) -> None:
     async with running(tmp_path, **IMPATIENT) as zone:
         for _ in range(100):
@@ -177,7 +177,6 @@ async def test_content_types_are_read_without_aiohttps_slow_parser(
         assert await zone.status("POST", "/v2/images", data=b"{}", headers=text) == 201
 
 
-@pytest.mark.slow
 async def test_other_requests_are_answered_while_long_lists_are_read(tmp_path: Path) -> None:
     async with running(tmp_path, list_turn_max_s=1e-9) as zone:
         image = await zone.create(user="bob", name="small")
@@ -251,7 +250,6 @@ async def test_only_a_few_lists_of_a_project_are_in_memory_at_a_time(
     assert most == 2
 
 
-@pytest.mark.slow
 async def test_a_project_that_reads_no_answers_gets_no_more_of_them_and_others_do(tmp_path: Path) -> None:
     large = {f"p{n}": "x" * 1000 for n in range(60)}
     async with running(tmp_path, answers_max_bytes=40 << 20) as zone, contextlib.AsyncExitStack() as opened:

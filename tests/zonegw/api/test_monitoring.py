@@ -44,6 +44,7 @@ async def test_behind_a_trusted_proxy_only_administrators_and_this_machine_read_
         assert await statuses(zone, None, {}) == {200}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Forwarded", "Via"])
 async def test_a_proxy_on_this_machine_that_is_not_trusted_does_not_count_as_this_machine(
     zone: Zone, header: str

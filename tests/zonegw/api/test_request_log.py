@@ -18,6 +18,8 @@ from tests.harness.request_lines import RequestLines
 from tests.harness.web_source import web_source
 from tests.zonegw.test_crash import process
 
+pytestmark = pytest.mark.slow
+
 ALICE = {"user": "alice", "project": "demo"}
 WRONG_MD5 = OCTETS | {"Content-MD5": "0" * 32}
 
@@ -61,7 +63,6 @@ async def test_changes_and_failures_have_one_line_each_and_reads_have_none(zone:
     assert len(log.having()) == 4
 
 
-@pytest.mark.slow
 async def test_a_client_that_goes_in_the_middle_of_a_transfer_is_named(zone: Zone, log: RequestLines) -> None:
     image, token = await zone.create(**FORMATS), f"Host: x\r\nX-Auth-Token: {zone.tokens['alice']}\r\n"
     head = f"PUT {image['file']} HTTP/1.1\r\n{token}Content-Type: application/octet-stream\r\nContent-Length: 99\r\n"
@@ -165,7 +166,6 @@ async def test_the_password_for_keystone_does_not_get_into_the_log(tmp_path: Pat
     assert "SECRET" not in log.text()
 
 
-@pytest.mark.slow
 async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     fra: Zone, ams: Zone, log: RequestLines, tmp_path: Path
 ) -> None:
@@ -182,7 +182,6 @@ async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     assert "traceback" not in log.text()
 
 
-@pytest.mark.slow
 async def test_a_download_that_is_cut_off_after_its_status_has_the_reason(
     fra: Zone, ams: Zone, log: RequestLines, tmp_path: Path
 ) -> None:
@@ -207,7 +206,6 @@ async def test_a_write_that_is_parked_later_has_a_line_with_the_id_of_its_reques
     await log.one(api="registry", certificate="gateway fra-1", outcome="refused", code="quota_exceeded")
 
 
-@pytest.mark.slow
 async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client_got(
     tmp_path: Path, log: RequestLines
 ) -> None:
@@ -225,7 +223,6 @@ async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client
         await log.one(api="operators", method="POST", outcome="changed")
 
 
-@pytest.mark.slow
 async def test_a_gateway_that_is_asked_for_a_copy_logs_no_failure_when_another_one_answered_first(
     tmp_path: Path, log: RequestLines, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -251,7 +248,6 @@ async def test_a_gateway_that_is_asked_for_a_copy_logs_no_failure_when_another_o
         assert line["outcome"] == "read"
 
 
-@pytest.mark.slow
 async def test_a_gateway_serves_and_stops_although_nobody_reads_its_log(tmp_path: Path) -> None:
     out, into = os.pipe()
     with os.fdopen(out) as reader, os.fdopen(into, "wb") as writer:

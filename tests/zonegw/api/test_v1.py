@@ -14,6 +14,8 @@ import pytest
 from tests.harness.gateway import OCTETS, Zone, queued_commands, running, seed_block, until
 from zonegw.config.limits import MIB
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(2 * MIB + 17)
 RAW = {"x-image-meta-disk_format": "raw", "x-image-meta-container_format": "bare"}
 
@@ -109,7 +111,6 @@ async def test_data_can_be_sent_without_a_length_and_an_empty_body_means_no_data
         assert (await answer.json())["image"]["status"] == "queued"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "status"),
     [
@@ -272,7 +273,6 @@ async def test_images_shared_with_a_project_are_read_in_turns(tmp_path: Path) ->
         assert [image["image_id"] for image in shared] == [47, 46, 45, 44, 43]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [[], {}, {"memberships": {}}, {"memberships": ["x"]}, {"memberships": [{"can_share": True}]},

@@ -111,6 +111,7 @@ def test_any_patch_body_is_accepted_or_refused_with_a_message(content_type: str,
     assert refusal is None or (refusal.message and 400 <= refusal.http_status < 500)
 
 
+@pytest.mark.slow
 @given(
     name=st.sampled_from(sorted(READ_ONLY)) | TEXT.map(RESERVED_PREFIX.__add__),
     verb=st.sampled_from(("add", "replace")),

@@ -604,6 +604,7 @@ async def test_a_late_partial_repair_spares_the_complete_one_after_a_rollback_of
     await world.check()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("large_packs")
 @pytest.mark.parametrize("in_force", [5, 6])
 async def test_from_level_6_on_a_partial_repair_is_completed_without_the_corrupt_generation(tmp_path, store, in_force):

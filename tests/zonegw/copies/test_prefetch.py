@@ -138,6 +138,7 @@ async def test_prefetching_evicts_nothing_and_respects_the_limit_of_pinned_data(
             await until(lambda: fra.gateway.machine.blobs.cached.pinned_bytes == 0, "the pin to end")
 
 
+@pytest.mark.slow
 async def test_an_image_whose_size_the_registry_lacks_is_skipped(
     cluster: Registry, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

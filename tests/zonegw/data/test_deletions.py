@@ -123,6 +123,7 @@ async def test_data_stay_for_a_day_if_a_resync_says_that_their_image_was_deleted
         assert await fra.data({"self": f"/v2/images/{again['uuid']}"}) == b"precious"
 
 
+@pytest.mark.slow
 async def test_a_location_with_an_invalid_key_does_not_stop_the_gateway(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -292,6 +293,7 @@ async def test_a_delete_is_sent_if_an_older_copy_of_the_database_takes_the_creat
         assert fra.parked()[-1]["write"]["command"]["op"] == "delete_image"
 
 
+@pytest.mark.slow
 async def test_data_of_an_image_that_the_registry_may_have_are_kept_until_it_accepts_the_delete(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

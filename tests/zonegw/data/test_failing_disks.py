@@ -17,6 +17,7 @@ def spoil(directory: Path) -> None:
     directory.touch()
 
 
+@pytest.mark.slow
 async def test_data_in_a_directory_that_fails_count_as_lost(fra: Zone) -> None:
     image = await fra.create_active(b"good", name="n")
     await fra.drained()
@@ -26,6 +27,7 @@ async def test_data_in_a_directory_that_fails_count_as_lost(fra: Zone) -> None:
     assert fra.gateway.copies.lost_data.count == 1
 
 
+@pytest.mark.slow
 async def test_a_store_whose_identity_can_not_be_read_has_lost_nothing(fra: Zone) -> None:
     await fra.create_active(b"good", name="n")
     await fra.drained()

@@ -24,6 +24,8 @@ from zonegw.database.feed_state import FeedState
 from zonegw.errors import Conflict, Degraded
 from zonegw.stores.interface import mint_key
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(70_000)
 PROMPT = {"lost_data_retry_s": 0.2, "lost_data_check_s": 0.2, "retry_delay_max_s": 0.1}
 
@@ -49,7 +51,6 @@ async def active(zone: Zone) -> tuple[dict[str, object], Path]:
     return image, zone.gateway.blobs.own_stores.local.path(location["key"])
 
 
-@pytest.mark.slow
 async def test_a_report_that_the_registry_refuses_removes_no_data(tmp_path: Path) -> None:
     """The data of an image of zone fra, which is away, are back in ams."""
     async with (
@@ -77,7 +78,6 @@ async def test_a_report_that_the_registry_refuses_removes_no_data(tmp_path: Path
         assert await ams.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_damaged_and_restored_files_stay(cluster: Registry, tmp_path: Path) -> None:
     """The check for lost data looks for them in the other zone, which has none."""
     async with (
@@ -144,7 +144,6 @@ async def undeleted_twice(fra: Zone, copy: Callable[[], object]) -> dict[str, An
     return {"id": made["uuid"], "self": f"/v2/images/{made['uuid']}"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("got_data", [uploaded, imported_from_staged, undeleted, undeleted_twice])
 async def test_data_that_an_image_got_after_the_copy_of_a_restored_database_stay(
     cluster: Registry, tmp_path: Path, got_data: Callable[[Zone, Callable[[], object]], Awaitable[dict[str, Any]]]
@@ -175,7 +174,6 @@ async def test_data_that_an_image_got_after_the_copy_of_a_restored_database_stay
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_an_older_copy_of_the_database_discards_no_data_of_an_image_that_was_created_again(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -201,7 +199,6 @@ async def test_an_older_copy_of_the_database_discards_no_data_of_an_image_that_w
         assert await fra.data(image) == b"second's"
 
 
-@pytest.mark.slow
 async def test_data_that_another_zone_was_putting_into_a_restored_one_stay_until_it_withdraws_them(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -273,7 +270,6 @@ async def test_the_trash_is_emptied_although_a_full_disk_stops_the_feed(
         await until(lambda: not files(fra), "the data to be removed")
 
 
-@pytest.mark.slow
 async def test_a_restore_of_the_registry_that_undoes_a_delete_keeps_the_data(tmp_path: Path) -> None:
     """The delay of the deletion ends after the restore."""
     delay = "[deletion]\ndelay_h = 0.001\n"
@@ -291,7 +287,6 @@ async def test_a_restore_of_the_registry_that_undoes_a_delete_keeps_the_data(tmp
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_a_restore_of_the_registry_that_undoes_a_delete_takes_no_data_from_the_undeleted_image(
     tmp_path: Path,
 ) -> None:
@@ -321,7 +316,6 @@ async def test_a_restore_of_the_registry_that_undoes_a_delete_takes_no_data_from
             assert [path.read_bytes() for path in files(fra)] == [BLOB]
 
 
-@pytest.mark.slow
 async def test_data_that_wait_for_their_removal_stay_if_a_restore_of_the_registry_undoes_the_delete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -343,7 +337,6 @@ async def test_data_that_wait_for_their_removal_stay_if_a_restore_of_the_registr
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_data_that_an_image_had_before_stay_when_the_undeleted_one_is_withdrawn(tmp_path: Path) -> None:
     """The registry never hears of the undeleted image, and a restore revives the earlier one."""
     async with restorable(tmp_path) as reg, zone_of(reg, tmp_path, more="[deletion]\ndelay_h = 1\n") as fra:
@@ -363,7 +356,6 @@ async def test_data_that_an_image_had_before_stay_when_the_undeleted_one_is_with
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_an_image_that_a_restore_of_the_registry_revives_is_not_undeleted(tmp_path: Path) -> None:
     async with restorable(tmp_path) as reg, zone_of(reg, tmp_path, more="[deletion]\ndelay_h = 1\n") as fra:
         image = await fra.create_active(BLOB, name="n", **FORMATS)
@@ -391,7 +383,6 @@ async def test_a_copy_whose_disk_died_does_not_count_when_the_other_one_is_remov
         assert await fra.data(image) == BLOB
 
 
-@pytest.mark.slow
 async def test_what_is_deleted_while_its_disk_is_not_mounted_is_removed_later(
     cluster: Registry, tmp_path: Path
 ) -> None:

@@ -19,6 +19,7 @@ def volume(**more):
     return FORMATS | properties | {"name": "web ß", DISK_BYTES: stated_size(len(DATA), "web ß")} | more
 
 
+@pytest.mark.slow
 async def test_another_size_is_refused_without_an_earlier_attempt_and_after_any_edit(tmp_path):
     async with running(tmp_path) as zone:
         for data in (DATA[512:], DATA + bytes(512), b""):

@@ -104,6 +104,7 @@ async def test_use_cases_read_the_same_as_at_a_single_gateway(log: Log, tmp_path
     assert replicated.acknowledged > 100
 
 
+@pytest.mark.slow
 async def test_nothing_is_acknowledged_or_called_back_before_its_entry_is_applied(log: Log, tmp_path: Path) -> None:
     store, called = leader(log, tmp_path), asyncio.Event()
     with store.transaction() as txn:

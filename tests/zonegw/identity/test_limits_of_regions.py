@@ -26,6 +26,7 @@ class Keystone:
         return json.dumps({name: rows[:3], "truncated": len(rows) > 3}).encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("by_region", "chosen", "bound", "said"),
     [

@@ -14,6 +14,8 @@ from zonegw.access.identity import Identity
 from zonegw.database import level
 from zonegw.images.images import Changes, Request
 
+pytestmark = pytest.mark.slow
+
 MEMBER = {"status": "accepted", "created_at": 3_000_000, "updated_at": 4_000_000}
 AWKWARD = [
     *({"status": status} for status in ("active", "deactivated", "saving", "uploading", "importing", "killed")),
@@ -47,7 +49,6 @@ async def put(zone, alias, **fields):
     return image
 
 
-@pytest.mark.slow
 async def test_awkward_records_are_shown_as_they_were_and_can_be_changed(fra, cluster):
     for n, fields in enumerate(AWKWARD):
         image = await put(fra, str(n), **fields)
@@ -87,7 +88,6 @@ async def test_only_an_imported_image_without_owner_is_shown_to_all(tmp_path, cl
         assert await fra.status("GET", image["self"]) == 404
 
 
-@pytest.mark.slow
 async def test_a_zone_accepts_more_once_it_knows_of_level_4_also_cut_off(tmp_path, cluster):
     options = {"images": 'disk_formats = ["raw", "own"]', "properties_max": 200}
     wide = [{"disk_format": "own"}, {"": ""}, {"a": "\x00"}, {"a": "x" * 65_535}, {f"p{n}": "" for n in range(200)}]
@@ -108,7 +108,6 @@ async def test_a_zone_accepts_more_once_it_knows_of_level_4_also_cut_off(tmp_pat
         assert (fra.parked(), len(await fra.names())) == ([], len(wide) + 1)
 
 
-@pytest.mark.slow
 async def test_each_zone_lists_its_own_until_one_command_makes_them_global(tmp_path, cluster):
     # A list of ams fails if it reads more than a few images.
     few = {"list_scan_max": 4, "list_full_scans_max": 1, "more": "[cache.prefetch]"}
@@ -162,7 +161,6 @@ async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, 
     assert [file.read_bytes() for file in tmp_path.rglob(key)] == [b"since the switch"]
 
 
-@pytest.mark.slow
 async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, client):
     await client.register_zone("fra")
     batch = [imported(str(n), locations=[]) for n in range(300)]
@@ -177,7 +175,6 @@ async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, clie
             assert len([one async for one in own.unfinished_imports("fra")]) == (0 if dry_run else 297)
 
 
-@pytest.mark.slow
 async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeypatch):
     monkeypatch.setattr("zonegw.sync.batches.BATCH_IMAGES_MAX_BYTES", 250_000)
     large = [await put(fra, alias, properties={"a": "x" * 100_000}) for alias in "abc"]

@@ -74,6 +74,7 @@ async def test_only_the_member_sets_its_status_and_only_the_owner_adds_members(z
     assert await zone.status("DELETE", f"{image['self']}/members/third") == 404
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [{}, {"member": ""}, {"member": 7}, [], "other", {"member": "x" * 256}])
 async def test_an_invalid_member_is_refused(zone: Zone, body: object) -> None:
     image = await zone.create()

@@ -15,6 +15,8 @@ from tests.harness.web_source import INTERNAL, web_source
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.config.limits import MIB
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(2 * MIB + 11)
 
 
@@ -99,7 +101,6 @@ async def test_deleting_an_image_removes_its_staged_data(zone: Zone) -> None:
     await no_bytes(zone)
 
 
-@pytest.mark.slow
 async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:
     async with registry(tmp_path) as cluster:
         async with running(tmp_path / "fra", registry=cluster) as zone:
@@ -109,7 +110,6 @@ async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:
             assert (await zone.get(image["self"]))["status"] == "queued"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "status"),
     [
@@ -209,7 +209,6 @@ async def test_the_image_shows_that_it_is_being_imported(tmp_path: Path) -> None
         assert (await zone.get(image["self"]))["os_glance_importing_to_stores"] == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/missing", "/torn", "/loop", "/redirect?to=ftp://x/y", "/redirect?to=http://[/"])
 async def test_a_failed_web_download_leaves_a_queued_image_and_a_message(tmp_path: Path, path: str) -> None:
     async with web_source(BLOB) as source, running(tmp_path, more=source.allowed()) as zone:
@@ -311,7 +310,6 @@ async def test_one_project_can_not_take_all_places_for_imports(tmp_path: Path) -
         source.released.set()
 
 
-@pytest.mark.slow
 async def test_a_copy_does_not_wait_for_other_imports(tmp_path, cluster):
     stores = "".join(f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\n' for name in "xy")
     async with (

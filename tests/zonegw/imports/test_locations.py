@@ -12,6 +12,8 @@ from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.web_source import INTERNAL, WebSource, web_source
 from tests.zonegw.imports.test_imports import files, job_is_over, no_bytes
 
+pytestmark = pytest.mark.slow
+
 BLOB = os.urandom(3_000_000)
 DIGEST = {"os_hash_algo": "sha512", "os_hash_value": hashlib.sha512(BLOB).hexdigest()}
 # Where Nova and Cinder keep data that they hand over to the stores of Glance.
@@ -47,7 +49,6 @@ async def place(zone: Zone, image: dict[str, Any], user: str = "root") -> str:
     return str(location["url"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("known", [{}, {"validation_data": DIGEST}, {"validation_data": {}}])
 async def test_the_owner_adds_data_from_the_web(zone: Zone, source: WebSource, known: dict[str, Any]) -> None:
     image = await added(zone, await zone.create(**FORMATS), source.url("/image"), **known)
@@ -85,7 +86,6 @@ async def test_a_location_gives_no_data_that_the_client_may_not_download(zone: Z
     assert await add(zone, image, private, user="root") == 202
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("url", [*ELSEWHERE, f"http://{INTERNAL}/image"])
 async def test_data_in_stores_of_others_are_refused_so_that_cinder_uploads_them(zone: Zone, url: str) -> None:
     """Cinder uploads the data after a 400, and gives up after a 403 or 409."""
@@ -103,7 +103,6 @@ async def test_only_services_and_owners_add_locations_and_only_once(zone: Zone, 
     assert await add(zone, image, source.url("/image")) == 409
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [[], {}, {"url": 1}, {"url": "x", "validation_data": 1}, {"url": "x", "validation_data": {"os_hash_value": "ab"}},

@@ -91,6 +91,7 @@ def test_details_hold_as_many_rules_as_the_guide_says(count, fits):
     )
 
 
+@pytest.mark.slow
 def test_no_edit_of_one_string_breaks_the_plan():
     parts, results = msgspec.json.encode(DETAILS).decode().split('"'), set()
     for place, value in product(

@@ -16,6 +16,8 @@ from zonegw.database.write_queue import PRUNED
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import OperationResult, SessionOperation
 
+pytestmark = pytest.mark.slow
+
 
 class LossyLink:
     """The uplink, but it loses the responses to operations that `loses` picks, although they were applied."""
@@ -107,7 +109,6 @@ async def fence(client: Client, gateway: str = "fra-1") -> str:
     return session
 
 
-@pytest.mark.slow
 async def test_writes_of_a_busy_zone_share_a_batch_which_goes_at_once_when_a_client_waits(
     fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,7 +166,6 @@ async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(clus
         await link.end()
 
 
-@pytest.mark.slow
 async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(
     cluster: Registry, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,7 +189,6 @@ async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(
         assert (await client.get_image(new["id"]))["name"] == "new"
 
 
-@pytest.mark.slow
 async def test_a_lost_response_to_a_full_batch_does_not_lose_the_session(cluster: Registry, tmp_path: Path) -> None:
     """The following handshake names the last acked operation, which the registry must still remember."""
     async with running(tmp_path / "fra") as zone:
@@ -219,7 +218,6 @@ async def test_a_delete_that_another_client_made_first_leaves_no_overlay(fra: Zo
     assert await fra.status("GET", image["self"]) == 404
 
 
-@pytest.mark.slow
 async def test_images_whose_creates_were_applied_before_the_session_was_lost_can_be_updated(
     fra: Zone, client: Client
 ) -> None:
@@ -239,7 +237,6 @@ async def test_images_whose_creates_were_applied_before_the_session_was_lost_can
     assert len(fra.parked()) == 1
 
 
-@pytest.mark.slow
 async def test_an_applied_write_is_not_parked_after_an_unreadable_response(fra: Zone, client: Client) -> None:
     link = fra.gateway.sync.drainer._link = GarblingLink(fra.gateway.uplink, lambda operations: False)
     image = await fra.create(name="backup")
@@ -252,7 +249,6 @@ async def test_an_applied_write_is_not_parked_after_an_unreadable_response(fra: 
         assert (await client.get_image(made["id"]))["number"] == made["os_glance_v1_id"]
 
 
-@pytest.mark.slow
 async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> None:
     drainer = fra.gateway.sync.drainer
     drainer._link = MuteLink(fra.gateway.uplink, lambda operations: False)
@@ -263,7 +259,6 @@ async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> 
     assert fra.parked() == []
 
 
-@pytest.mark.slow
 async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("zonegw.sync.pauses.RUN_MAX_S", 0)  # as on an idle machine
     async with running(tmp_path / "fra") as zone:

@@ -66,6 +66,7 @@ async def test_an_exhausted_block_stops_only_v1_creates_until_the_registry_is_ba
         assert await zone.status("POST", "/v1/images", headers=v1) == 201
 
 
+@pytest.mark.slow
 async def test_writes_drain_while_the_registry_grants_no_block_and_the_status_shows_the_reason(
     cluster: Registry, tmp_path: Path
 ) -> None:

@@ -135,6 +135,7 @@ async def test_a_batch_waits_for_the_one_that_it_overtook_and_the_results_of_bot
         assert window(session) == range(196, 452)
 
 
+@pytest.mark.slow
 async def test_the_feed_repeats_own_changes_only_if_an_answer_is_missing(cluster, client, tmp_path, monkeypatch):
     monkeypatch.setattr("zonegw.sync.own_changes.ANSWER_WAIT_MAX_S", 60)
     seen, changes = Counter(), Client.changes

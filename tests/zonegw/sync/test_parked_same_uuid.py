@@ -37,6 +37,7 @@ async def test_an_upload_never_reaches_another_image_of_the_same_zone_with_the_s
         assert (registered["name"], registered["status"]) == ("theirs", "queued")
 
 
+@pytest.mark.slow
 async def test_writes_of_others_never_follow_a_parked_create_with_the_same_uuid(tmp_path: Path) -> None:
     """Alice's create is parked, since Bob has an image with this UUID. Bob's writes must not reach Alice's image."""
     async with registry(tmp_path) as cluster, contextlib.AsyncExitStack() as zones:

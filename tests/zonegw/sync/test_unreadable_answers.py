@@ -103,6 +103,7 @@ async def test_a_write_with_unreadable_answers_is_parked_and_the_others_go_on(
         assert zone.gateway.status.document()["sessions_lost"] == []
 
 
+@pytest.mark.slow
 async def test_a_write_that_the_registry_never_applies_is_parked_with_its_successors(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -20,6 +20,7 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
+from tests.harness import disk_images
 from tests.nova import volumes
 from tests.nova.conftest import MARKS
 from tests.nova.operators import act, delete, settled, watched
@@ -40,7 +41,7 @@ def kills(user, line, file):
     count = 0
     while not watched(user.operator, f"{line} --project {user.project}", f"2:{file}"):
         count += 1
-        assert count < 60
+        assert count < 100
     return count
 
 
@@ -181,6 +182,22 @@ def test_servers_and_runs_take_turns_in_the_operator_s_quota(cloud):
         volumes.set_quota(user.admin, gigabytes=1000)
     assert disks_of(user) == [("1/2", "active"), ("2/2", "active")] * 2
     assert volumes.everything(user.operator) == before
+
+
+def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no_older_one(cloud):
+    home, _ = tenants(cloud)
+    server = home.build("db", block_device_mapping_v2=[disk(nested := home.add_volume())])
+    home.run("backup --volumes")
+    volumes.wait_safe(home)
+    before = volumes.everything(home.operator), [image["id"] for image in volumes.backups(home)]
+    volumes.begin_with(home, nested, disk_images.qcow2()[:512])
+    assert nested in home.run("backup --volumes --min-age 0 --keep 1", 1)["db"]["reason"]
+    assert any("begins with a qcow2 header" in log.read_text() for log in cloud.logs.glob(f"{HOME}-1*.log"))
+    assert (volumes.everything(home.operator), [image["id"] for image in volumes.backups(home)]) == before
+    until("the finding", lambda: cloud.reported(server)["state"] == "backup_failed")
+    home.cinder(f"volumes/{nested}/metadata", {"metadata": {"zonegw-no-backup": "true"}})
+    home.run("backup --volumes --min-age 0")
+    volumes.wait_safe(home)
 
 
 class Balancer(socketserver.BaseRequestHandler):

@@ -28,8 +28,8 @@ def listed(user):
     return user.cinder("volumes/detail")["volumes"]
 
 
-def _in_ceph(user, volume, order, *options):
-    orders = (word for place in PLACES for word in ("-c", f"{order} {place} 512"))
+def _in_ceph(user, volume, order, *options, places=PLACES):
+    orders = (word for place in places for word in ("-c", f"{order} {place} 512"))
     name = f"rbd:volumes/volume-{volume}:conf={user.cloud.cephs[user.zone].conf}"
     return machine.run("qemu-io", "-f", "raw", *options, *orders, name)
 
@@ -39,6 +39,11 @@ def write(user, volume):
     (file := user.cloud.base / f"data-{volume}").write_bytes(os.urandom(512))
     _in_ceph(user, volume, f"write -s {file}")
     return data(user, volume)
+
+
+def begin_with(user, volume, sector):
+    (file := user.cloud.base / f"data-{volume}").write_bytes(sector)
+    _in_ceph(user, volume, f"write -s {file}", places=[0])
 
 
 def data(user, volume):

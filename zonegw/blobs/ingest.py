@@ -54,6 +54,8 @@ class Grant(msgspec.Struct):
     allowance: Allowance | None = None
     # An upload that has failed, and whose rest these data may be.
     earlier: Attempt | None = None
+    # Whether the data are the backup of a volume.
+    is_volume: bool = False
 
 
 class RunningTransfers:

@@ -53,7 +53,7 @@ class ImageData:
                 # Nova and Cinder never rewind, so a beginning of theirs that fits later would be chance.
                 elif is_first and upload.size is None and not upload.request.who.is_service:
                     body = await completeness.noted(body, key, partial(self._note, upload))
-                inspection = None if upload.is_staged else self.inspection(image)
+                inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
                 body = inspection.of(body) if inspection else body
                 try:
                     placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
@@ -116,9 +116,9 @@ class ImageData:
                 problem = error
         raise problem
 
-    def inspection(self, image: Mapping[str, Any]) -> Inspection:
+    def inspection(self, image: Mapping[str, Any], *, is_volume: bool = False) -> Inspection:
         """Inspects data for this image."""
-        return Inspection(self._inspection, image)
+        return Inspection(self._inspection, image, is_volume=is_volume)
 
     async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> tuple[Image, Data] | None:
         """The image and its data; None if it has none yet. `preferred` stores are tried first, but none of

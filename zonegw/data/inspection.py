@@ -4,7 +4,7 @@ a hypervisor open other files.
 It uses the inspectors of oslo.utils, as Glance, Nova and Cinder do. With container format `bare`, the data must have
 the declared `disk_format`. Formats without a structure, like `raw`, match any data: a guest can write an ISO or a qcow2
 to the start of its disk, and a backup of that disk must be accepted. With other container formats nothing must match.
-Data of a format that an inspector knows must always be safe.
+Data of a format that an inspector knows must always be safe. The backup of a volume must also be raw for Cinder.
 
 Most formats are known, and refused, after the first 64 KiB. Formats with a footer are inspected to their end.
 
@@ -57,6 +57,8 @@ WITHIN: Mapping[str, Collection[str]] = {"iso": ("gpt",), "vhd": ALL_FORMATS}
 PLAIN = ("raw", "ami", "ari", "aki")
 # Disk formats that any data have.
 ANY_DATA = (*PLAIN, "ploop")
+# Cinder creates no volume from a raw image in which it finds one of these.
+_NOT_RAW_FOR_CINDER = {"qcow2", "qed", "vdi", "vhd", "vhdx", "vmdk"}
 NAMES = {"gpt": "raw with a partition table", "luks": "raw and encrypted (LUKS)"}
 # The safety checks of these inspectors concern no danger: an unusual partition table, a version of LUKS.
 UNCHECKED = ("gpt", "luks")
@@ -125,12 +127,13 @@ class FixedVhd(FileInspector):
 class Inspection:
     """Inspects the data of one image while they pass through `of`."""
 
-    def __init__(self, rules: InspectionRules, image: Mapping[str, Any]) -> None:
+    def __init__(self, rules: InspectionRules, image: Mapping[str, Any], *, is_volume: bool = False) -> None:
         self.formats = image["disk_format"], image["container_format"]
         self._format, self._bare = str(image["disk_format"]), image["container_format"] == "bare"
         self._strict = self._bare and not rules.allow_mismatch and self._format not in ANY_DATA
         self._strict &= image["disk_format"] in (None, *DISK_FORMATS, *ALL_FORMATS)  # not a format of the site's own
-        self._inspectors = [] if self._format in rules.off else _inspectors(self._format)
+        self._is_volume = is_volume
+        self._inspectors = [] if self._format in rules.off and not is_volume else _inspectors(self._format)
         self._open = list(self._inspectors)
         self._broken: set[FileInspector] = set()
         self._problem: str | None = None
@@ -232,6 +235,11 @@ class Inspection:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
         found = {one.NAME: one for one in self._inspectors if _matches(one)}
         self.found = set(found)
+        if self._is_volume and (nested := self.found & _NOT_RAW_FOR_CINDER):
+            raise BadRequest(
+                f"The volume begins with a {min(nested)} header, so Cinder would refuse to restore its backup. Exclude "
+                "it with the metadata zonegw-no-backup=true, and use `openstack volume backup create` for it"
+            )
         if self._strict:
             if self._format not in found:
                 check_unpacked(self._first_sector, self._format)

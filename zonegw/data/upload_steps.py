@@ -8,6 +8,7 @@ from typing import Any, ClassVar, cast
 
 import msgspec
 
+from raftreg.service import server_disks
 from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
 from zonegw.blobs.leases import Leases
 from zonegw.blobs.ledger import Ledger, attempts
@@ -139,7 +140,8 @@ class UploadSteps:
             self._arrivals.begin(txn, step.ticket, target, row)
             if events := self._images.events:
                 events.data_arrive(txn, upload.uuid, None if upload.is_staged else stores.choose(upload.store))
-        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier)
+        is_volume = server_disks.size_in(image.get("properties", {})) is not None
+        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier, is_volume)
 
     async def _note(self, step: NoteAttempt) -> None:
         with self._store.transaction() as txn:

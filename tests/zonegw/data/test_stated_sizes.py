@@ -1,4 +1,4 @@
-"""The backup of a volume gets only data of the size that it has stated."""
+"""The backup of a volume gets only data of the size that it has stated, and that Cinder can restore."""
 
 import time
 
@@ -9,6 +9,7 @@ from tests.harness.disks import disk_properties
 from tests.harness.gateway import FORMATS, OCTETS, running, seed_block
 from tests.harness.uploads import ALICE
 from tests.harness.web_source import web_source
+from tests.zonegw.data.test_inspection import SAFE
 from tests.zonegw.data.test_repeated_uploads import DATA, SIZE, send
 from tests.zonegw.imports.test_imports import imported, last_message, method
 from zonegw.errors import BadRequest
@@ -61,3 +62,13 @@ async def test_an_image_that_inherits_the_properties_has_any_size_and_is_no_back
             assert (await send(zone, image, DATA * 2))[0] == 204
         (listed,) = (await zone.get("/zonegw/v1/backups", user="root"))["backups"]
         assert (listed["server"], listed["disk"]) == ("booted from it", "1/1")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", ["", '[inspection]\noff = ["raw"]\n'])
+async def test_a_volume_that_begins_like_a_disk_image_is_refused(tmp_path, settings):
+    async with running(tmp_path, more=settings) as zone:
+        for header, (data, _) in SAFE.items():
+            image = await zone.create(**volume(**{DISK_BYTES: stated_size(len(data), "web ß")}))
+            status, text = await send(zone, image, data)
+            assert (status, f"a {header} header" in text) == ((204, False) if header in ("raw", "iso") else (400, True))

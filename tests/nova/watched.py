@@ -5,7 +5,8 @@
 Each such request has three points: before it, while the service works on it, and after its answer. Point 0 never comes.
 With POINT:FILE, only the requests count that no earlier run has noted in FILE, so repetitions reach each in turn.
 A backup begins anew each time: with a FILE that ends with .shapes, requests are equal if they differ only in values,
-and follow equally many uploads. The process stops itself before a request with each line of STOP_AT in turn.
+follow equally many uploads, and have the same number among their like.
+The process stops itself before a request with each line of STOP_AT in turn.
 """
 
 import http.client
@@ -26,9 +27,10 @@ import zonegw.servers.restoring  # noqa: F401
 from zonegw.cli.main import main
 from zonegw.servers.volumes import saving
 
+_UPLOAD = "os-volume_upload_image"
 _point, _, _file = sys.argv[1].partition(":")
 _send, _is_known = requests.Session.send, [False]
-_stops, _uploads = os.environ.get("STOP_AT", "").splitlines(), []
+_stops, _uploads, _shapes = os.environ.get("STOP_AT", "").splitlines(), [], Counter()
 _kill_at, _writes, _requests = int(_point), count(), Counter()
 _request, _getresponse = http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse
 
@@ -43,9 +45,12 @@ def _is_write(method, url):
     return method != "GET" and "/auth/tokens" not in url and "/restore-leases/" not in url
 
 
-def _shape(line):
-    _uploads.extend(re.findall("os-volume_upload_image", line))
-    return f"{len(_uploads)} " + re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)
+def _shape(line, noted):
+    """Cinder finishes the last upload of a killed run, so the deletes that follow it are those of the next run."""
+    _uploads.extend(re.findall(_UPLOAD, line))
+    stage = len({known for known in noted if _UPLOAD in known}) if line.startswith("DELETE") else 0
+    _shapes[shape := f"{stage} {len(_uploads)} " + re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)] += 1
+    return f"{_shapes[shape]} {shape}"
 
 
 def send(self, request, **options):
@@ -56,7 +61,8 @@ def send(self, request, **options):
     if _file and _is_write(request.method, request.url):
         with Path(_file).open("a+") as file:
             file.seek(0)
-            _is_known[0] = (line := _shape(line) if _file.endswith(".shapes") else line) in list(file)
+            noted = list(file)
+            _is_known[0] = (line := _shape(line, noted) if _file.endswith(".shapes") else line) in noted
             file.write(line)
     return _send(self, request, **options)
 

@@ -11,6 +11,7 @@ from chaos.dedup.cluster import ON_FILES, DedupCluster
 from zonegw.config.limits import Limits
 from zonegw.errors import NotFound
 from zonegw.stores.s3 import S3Store
+from zonegw.stores.s3_connection import S3Connection
 
 
 def flipped(data: bytes) -> bytes:
@@ -23,16 +24,20 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
         directories = map(cluster.groups[zone].data_dir, cluster.groups[zone].peers)
         files = [file for directory in directories for file in directory.glob("data/??/*.pack")]
         return [file.name for file in files if await asyncio.to_thread(_in_file, file, old, new)]
-    store, found = S3Store(cluster.bucket, Limits()), []
+    store, connection, found = S3Store(cluster.bucket, Limits()), S3Connection(cluster.bucket, Limits()), []
     try:
-        for name, size, _ in [listed async for listed in store.names() if listed[0].endswith(".pack")]:
+        for name in [listed[0] async for listed in store.names() if listed[0].endswith(".pack")]:
             with suppress(NotFound):
-                if old in (data := b"".join([piece async for piece in store.read(name, 0, size)])):
+                # Not by its listed size: garbage collection may have rewritten it under the same name.
+                async with connection.ask("GET", name) as response:
+                    data = await response.read()
+                if old in data:
                     found.append(name)
                     if new != old:
-                        await store.write(name, _body(data.replace(old, new)), size)
+                        await store.write(name, _body(data.replace(old, new)), len(data))
     finally:
         await store.close()
+        await connection.close()
     return found
 
 

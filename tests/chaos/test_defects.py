@@ -94,7 +94,12 @@ HUNTS = {
         ("no acknowledged write is lost", "zones list all acknowledged images", "clients read their own writes"),
     ),
     "blocks-not-fenced": Hunt(("set",), (RolledBackZone,), ("image numbers are unique",)),
-    "last-copies-not-kept": Hunt(("servers",), (), ("safe servers come back after the loss of their zone",)),
+    # The second check sees only a gap that is open when the zone is lost.
+    "last-copies-not-kept": Hunt(
+        ("servers",),
+        (),
+        ("the other zone always has a safe server's backup", "safe servers come back after the loss of their zone"),
+    ),
 }
 
 

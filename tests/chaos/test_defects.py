@@ -6,6 +6,7 @@ FOUND_WITHIN_S of load and faults are enough. Starting, healing and reading the 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -131,13 +132,19 @@ def test_a_zone_that_was_rolled_back_breaks_nothing_while_blocks_are_fenced(tmp_
 @pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 def test_a_client_that_joins_a_request_that_was_sent_is_found(tmp_path, monkeypatch):
-    places, sent = 100, {}
+    places, sent, latencies_s = 100, {}, itertools.cycle([0, 0, 0.05])
+
+    async def send(shared, deadline_s):
+        """The defect shows only if a later response overtakes this one, which on loopback may never happen."""
+        ids = await shared._send(places * NUMBERS_AT_ONCE_MAX, deadline_s)
+        await asyncio.sleep(next(latencies_s))
+        return ids
 
     async def allocate(shared, count, deadline_s):
         """Its IDs are unique: each request has spare ones for late callers."""
         request, place = sent.get(shared, (None, places))
         if place == places or request.done():
-            request, place = asyncio.create_task(shared._send(places * NUMBERS_AT_ONCE_MAX, deadline_s)), 0
+            request, place = asyncio.create_task(send(shared, deadline_s)), 0
         sent[shared] = request, place + 1
         first = (await asyncio.shield(request))[0] + place * NUMBERS_AT_ONCE_MAX
         return first, first + count - 1

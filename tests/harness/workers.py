@@ -15,6 +15,8 @@ from xdist.scheduler import LoadScopeScheduling
 
 # The modules of each of these folders share servers that take long to start.
 SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
+# The cases of this test would keep one process busy for half an hour.
+SPREAD = "tests/zonegw/copies/test_recoveries.py::test_no_sequence_"
 # The longest tests come first, so that all processes end at about the same time.
 FIRST = ("tests/nova/", *SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
 GRACE_MAX_S = 60
@@ -91,6 +93,8 @@ class ByModule(LoadScopeScheduling):
     """Tests that share servers stay in one process."""
 
     def _split_scope(self, nodeid):
+        if nodeid.startswith(SPREAD):
+            return nodeid
         return next((folder for folder in SHARING if nodeid.startswith(folder)), nodeid.partition("::")[0])
 
     def _reschedule(self, node):

@@ -110,7 +110,7 @@ class Inquiry:
         image = image | {"number": answer["number"] or image["number"]}
         if standing == "superseded" and not await self._has_a_point(answer["successors"]):
             return "successor_missing", image
-        is_recorded = all(at["key"] in answer["keys"] for at in image["locations"])
+        is_recorded = all(at["key"] in answer["keys"] for at in image["locations"]) and not answer.get("is_missing")
         is_needed = standing in ("unknown", "live", "last") or replicas.keep_s(image, self._own.zone)
         is_lacking = standing == "unrecorded" or (is_needed and not is_recorded)
         if is_lacking and self.may_offer(image, is_known=answer["number"] is not None):

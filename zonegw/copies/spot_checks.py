@@ -157,6 +157,7 @@ class SpotChecks:
                 if why == (MISSING if was_there else None):
                     with self._store.transaction() as txn:
                         note_found(txn, copies[number]["image"]["uuid"], is_there=not was_there)
+                        self._trash.request_review(txn)
         return {number: why for number, why in sorted(last.items()) if why}
 
     async def _fault(self, at: Location, silent: dict[str, str]) -> str | None:

@@ -100,6 +100,7 @@ class CopyStanding(TypedDict):
     number: int | None
     keys: list[str]
     successors: list[list[list[Location]]]
+    is_missing: NotRequired[bool]
     epoch: NotRequired[int]
 
 

@@ -141,9 +141,11 @@ class CopyRef(TypedDict):
 
 class CopyStanding(TypedDict):
     """`keys` are those of the zone's data that the live image or the retained copy has. `successors` are the zone's
-    recovery points that supersede it, as far as the registry knows, each with the locations of each disk."""
+    recovery points that supersede it, as far as the registry knows, each with the locations of each disk.
+    `is_missing`: a last copy doesn't count until its zone has found its data, and offers it."""
 
     standing: Standing
     number: int | None
     keys: list[str]
     successors: list[list[list[Location]]]
+    is_missing: NotRequired[bool]

@@ -79,8 +79,10 @@ def _newer(backups: Iterable[Image], image: Image) -> list[Image]:
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     """Note the copies that zones keep of an image which was just removed. Returns whether that was a rotation."""
     replicas = image["replication"]["zones"] if "replication" in image else {}
-    # A copy that counts as missing may be on a disk that comes back. Until then its zone doubts it.
-    there: list[Location] = [at | {"status": "active"} for at in image["locations"] if at["status"] != "deleted"]
+    # A copy that counts as missing may be on a disk that comes back. From level 6 on, it is missing as a last copy too,
+    # until its zone offers it.
+    known: Image = {**image, "locations": [at for at in image["locations"] if at["status"] != "deleted"]}
+    there: list[Location] = [at | {"status": "active"} for at in known["locations"]]
     copy: Image = {**image, "locations": there}
     zones = [zone for zone in keepers(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
@@ -109,7 +111,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
         remaining = [] if is_rotated else [*row.recent(ctx.view, copied=True)]
         for zone in zones:
             if zone != zone_of(image) and not verdicts.successors(ctx.view, ctx.head.level, row, remaining, zone):
-                _add_last(ctx, row, zone, copy)
+                _add_last(ctx, row, zone, known if ctx.head.level >= standing.LEVEL else copy)
     _save(ctx, row)
     return bool(is_rotated)
 

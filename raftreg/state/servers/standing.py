@@ -28,6 +28,8 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     if image is not None:
         return found
     if number and kept.is_last(view, zone, number):
+        if record and not recovery_points.holders(record):
+            found["is_missing"] = True
         return found | {"standing": "last"}
     if (server := copy.get("backup_of")) is None:
         return found | {"standing": "deleted" if number else "unknown"}

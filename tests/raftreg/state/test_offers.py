@@ -3,7 +3,7 @@
 import pytest
 
 from raftreg.state.servers.standing import standing_of
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, uuid_of
+from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update, uuid_of
 from tests.raftreg.state.test_rules import copy, joining, retire, rule, settle
 from tests.raftreg.state.test_servers import backup, doubts, last_in, lease, life, listed, the_server  # noqa: F401
 
@@ -54,6 +54,32 @@ def test_only_its_retirement_lets_another_zone_register_the_image_of_a_zone(stat
     server = the_server(state)
     assert (server["zone"], server["copy"]["uuid"], server["copy"]["deleted"]) == ("fra", image["uuid"], deleted)
     assert deleted or state.image(77)["home_zone"] == "ams"
+
+
+@pytest.mark.parametrize("has_older", [False, True])
+def test_a_copy_that_is_missing_at_its_rotation_neither_counts_nor_replaces_another_until_it_is_offered(
+    life,  # noqa: F811
+    has_older,
+):
+    older = life.image(backup(life, to=["ams"] * has_older))
+    image = life.image(backup(life, to=["ams"]))
+    (there,) = (at for at in image["locations"] if at["zone"] == "ams")
+    life.ok(update(image["number"], add_locations=[there | {"status": "pending"}], actor={"zone": "ams"}))
+    backup(life)
+    life.do(delete(older["number"]), delete(image["number"]))
+    doubts(life)  # a health report from before the zone has heard of the delete
+
+    server = the_server(life)
+    assert (server["restorable"], server["copy"] and server["copy"]["uuid"]) == (
+        (True, older["uuid"]) if has_older else (False, None)
+    )
+    assert last_in(life, image["number"]) == ["ams"]
+    assert standing_of(life.view, "ams", image)["is_missing"]
+
+    life.ok(offer(image, record={"locations": [there]}, deleted=True))
+    assert (the_server(life)["restorable"], the_server(life)["copy"]["uuid"]) == (True, image["uuid"])
+    assert last_in(life, older["number"]) == []
+    assert "is_missing" not in standing_of(life.view, "ams", image)
 
 
 def test_a_gateway_forges_no_image_no_data_and_no_number_of_another_zone(life):  # noqa: F811

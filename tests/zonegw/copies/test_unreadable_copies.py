@@ -346,6 +346,8 @@ async def test_a_copy_on_a_disk_that_is_away_during_the_rotation_is_the_last_one
         directory.rename(tmp_path / "disk")
         directory.mkdir()
         await reported(client, 1, missing=1)
+        await servers_are(client, "behind")
+        await asyncio.sleep(3 * doubts._LOOK_S)  # the health report no longer names the store
         assert await ams.status("DELETE", f"/v2/stores/ams/{old['id']}", user="root") == 403
         await fra.create(image_type="backup", instance_uuid="server")
         assert await fra.status("DELETE", old["self"]) == 204

@@ -96,6 +96,10 @@ class Trash:
     def revoke_removal(self, txn: Txn) -> None:
         """A copy that has left the trash is a last copy again. `zonegw.blobs.last_copies` gets its record back."""
         txn.put_row("meta", _REVOKED, revoked_removals(txn) + 1)
+        self.request_review(txn)
+
+    def request_review(self, txn: Txn) -> None:
+        """Have the last copies compared with the registry after the commit."""
         txn.after_commit(self._on_last_copy)
 
     def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:

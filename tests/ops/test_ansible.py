@@ -135,6 +135,7 @@ def test_ansible_lint_accepts_the_collection(tmp_path):
 
 
 @RENDERS
+@pytest.mark.release
 def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_path):
     inventory = copy.deepcopy(EXAMPLE)
     inventory["all"]["vars"]["raftreg_secrets"] = "my 'secrets'"

@@ -26,6 +26,7 @@ from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
 
 pytestmark = pytest.mark.slow
+RARER_CALLERS = ("download_past_the_cache", "copy", "push", "repair")
 DATA = random.Random(54).randbytes(2 * MIB)
 QUICK = {"retry_delay_min_s": 0.01, "retry_delay_max_s": 0.05, "data_chunk_bytes": 1 << 16, "shutdown_grace_s": 0.1}
 
@@ -124,7 +125,7 @@ class Cloud:
         return b"".join([piece async for piece in data.whole(MIB)])
 
 
-@pytest.fixture(params=["download", "download_past_the_cache", "copy", "rule", "push", "repair"])
+@pytest.fixture(params=["download", "rule", *(pytest.param(name, marks=pytest.mark.release) for name in RARER_CALLERS)])
 def caller(request):
     return request.param
 

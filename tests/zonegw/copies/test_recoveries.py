@@ -478,7 +478,7 @@ def draw(dice):
 
 def seeded(seed):
     marks = [pytest.mark.needs("weed")] * (seed % 4 >= 2) + [pytest.mark.exhaustive] * (seed >= SEED + 4)
-    return pytest.param(seed, marks=marks + [pytest.mark.release] * (seed != SEED))
+    return pytest.param(seed, marks=[*marks, pytest.mark.release])
 
 
 @pytest.mark.parametrize("seed", [*map(seeded, range(SEED, SEED + 50))])

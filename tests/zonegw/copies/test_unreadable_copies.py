@@ -123,7 +123,7 @@ LOSSES["manifests"] = lambda name: is_container(name) and not name.endswith(".pa
 
 
 @pytest.mark.parametrize(("deduplicate", "lost"), [(False, "all"), *((True, lost) for lost in LOSSES)])
-@pytest.mark.parametrize("kind", ["files", pytest.param("s3", marks=S3)])
+@pytest.mark.parametrize("kind", ["files", pytest.param("s3", marks=[S3, pytest.mark.release])])
 async def test_copies_in_a_store_that_is_emptied_are_missing_until_they_are_made_again(
     request, client, fra, ams_with, kind, deduplicate, lost
 ):

@@ -124,6 +124,14 @@ class Endpoints:
     def __len__(self) -> int:
         return len(self._all)
 
+    @property
+    def seeks_leader(self) -> bool:
+        """Whether the reported leader may be at an endpoint that has not told its name yet."""
+        if self.leader in (None, self.preferred.name):
+            return False
+        names = {endpoint.name for endpoint in self._all}
+        return self.leader not in names and None in names
+
     def leading(self, asked: Collection[str] = ()) -> Endpoint:
         """Return the presumed leader if it is healthy, or a random other endpoint. Those in `asked` come last."""
         candidates = self._candidates(self.voters(), asked)

@@ -232,7 +232,7 @@ class Requests:
         forwarder = self._forwarder(attempt) if repeatable else None
         while True:
             left = deadline - time.monotonic()
-            endpoint = forwarder or (self.nearest(asked) if near else self.endpoints.leading(asked))
+            endpoint = forwarder or (self.nearest(asked) if near else self._leading(asked))
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
             try:
@@ -307,12 +307,21 @@ class Requests:
             return False
         return True
 
+    def _leading(self, asked: Collection[str]) -> Endpoint:
+        """Return the presumed leader. Peers report only its name, and measurements tell which URL has that name."""
+        if self.endpoints.seeks_leader:
+            self._measure_due()
+        return self.endpoints.leading(asked)
+
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
         """Return the nearest endpoint that is known, and start measurements that are due."""
+        self._measure_due()
+        return self.endpoints.nearest(asked)
+
+    def _measure_due(self) -> None:
         due = self.endpoints.due() if self._measuring is None else []
         if due:
             self._measuring = asyncio.create_task(self._measure(due))
-        return self.endpoints.nearest(asked)
 
     async def _measure(self, due: Sequence[Endpoint]) -> None:
         try:

@@ -204,6 +204,17 @@ async def test_answers_of_other_servers_are_errors() -> None:
 
 
 @pytest.mark.slow
+async def test_a_client_with_urls_alone_leaves_a_follower_for_the_leader(tmp_path: Path) -> None:
+    async with registry(tmp_path, "abc") as cluster:
+        for url in cluster.urls:
+            async with cluster.client() as client:
+                first_asks(client, url)
+                async with asyncio.timeout(10):
+                    while client.endpoints.preferred.name != await cluster.leader():
+                        await client.zones()  # an operator's write would be redirected
+
+
+@pytest.mark.slow
 async def test_writes_succeed_while_the_leader_changes(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         longest, last = 0.0, (await client.allocate_ids(1))[1]

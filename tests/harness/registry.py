@@ -7,6 +7,7 @@ async with registry(tmp_path, "abc") as cluster:
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import dataclasses
 from collections import deque
@@ -45,6 +46,12 @@ def free_ports(count: int) -> list[int]:
             _RESERVED.popleft().release()
         _RESERVED.append(one)
     return [one.port for one in taken]
+
+
+@atexit.register
+def _release_ports():
+    while _RESERVED:
+        _RESERVED.pop().release()
 
 
 async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float = READY_S) -> None:

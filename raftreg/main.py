@@ -8,7 +8,7 @@ import fcntl
 import functools
 import logging
 import signal
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -54,6 +54,7 @@ from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.waiting import decision_of
 from raftreg.service import service_manager
+from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
@@ -139,7 +140,16 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         admit=admit,
         runtime=Runtime(store=UpgradedStore),
     )
-    proposer = LevelProposer(peer)
+    try:
+        async with _serving(peer, metrics, failed) as addresses:
+            yield peer, addresses
+    finally:
+        await peer.stop()
+
+
+@contextlib.asynccontextmanager
+async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> AsyncIterator[list[Any]]:
+    config, proposer = peer.config, LevelProposer(peer)
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
@@ -205,7 +215,8 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     monitoring = None
     if config.monitoring_listen:
         routes = Status(context, checks).monitoring_routes()
-        monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
+        async with stopped_on_failure(runner.cleanup):
+            monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
     duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
     tasks = [asyncio.create_task(each.run()) for each in duties]
@@ -219,7 +230,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     if problem := peer.holder.problem():
         logger.error("%s", problem)
     try:
-        yield peer, runner.addresses
+        yield runner.addresses
     finally:
         # Leadership is transferred first, while requests are still accepted: they wait for the successor and are
         # forwarded to it. Then the listener closes and open connections end; then the links and the store.
@@ -232,7 +243,6 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         await archive.close()
         if monitoring is not None:
             await monitoring.cleanup()
-        await peer.stop()
 
 
 async def _keep_certificate(peer: Peer) -> None:

@@ -11,6 +11,7 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.service import logs, mistakes, service_manager
+from raftreg.service.failed_start import closed_on_failure, stopped_on_failure
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.errors import ConfigError
 from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
@@ -34,11 +35,13 @@ class Gateway(Role):
     """The single gateway of a zone; use as `async with`."""
 
     def __init__(self, config: Config) -> None:
-        machine = Machine(config, open_store(config))
-        super().__init__(config, Uplink(config, holder=machine.holder), machine)
-        machine.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
-        self.connections = Connections(config.limits)
-        self.listeners = Listeners(config, self.machine, self.connections)
+        store = open_store(config)
+        with closed_on_failure(store.abandon):
+            machine = Machine(config, store)
+            super().__init__(config, Uplink(config, holder=machine.holder), machine)
+            machine.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
+            self.connections = Connections(config.limits)
+            self.listeners = Listeners(config, self.machine, self.connections)
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property
@@ -50,12 +53,13 @@ class Gateway(Role):
 
     async def __aenter__(self) -> "Gateway":
         listeners, store, zone = self.listeners, self.store, self.config.zone
-        await store.durable()  # what was recovered at the start
-        await listeners.start(
-            self.status, images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
-            interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
-            operators=as_writers(store, listeners.operator_routes(self)),
-        )  # fmt: skip
+        async with stopped_on_failure(self.__aexit__):
+            await store.durable()  # what was recovered at the start
+            await listeners.start(
+                self.status, images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
+                interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
+                operators=as_writers(store, listeners.operator_routes(self)),
+            )  # fmt: skip
         self.background.start(self.sync.retirement.until_retired(self.tasks(self.status.document)), self._fail)
         return self
 

@@ -21,6 +21,7 @@ from raftreg.raft.digests import StateChecks
 from raftreg.raft.node import Apply
 from raftreg.raft.snapshots import Fatal
 from raftreg.service.capacity.forecast import RoomForecast
+from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from raftreg.state import tables
 from raftreg.state.schema import Command
@@ -83,7 +84,8 @@ class Peer(Host):
             Connections(limits, _REQUESTS_AT_ONCE),
         )
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
-        super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
+        with closed_on_failure(store.close):
+            super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
         self.forecast = RoomForecast(self._room)
         self.time = RegistryTime(
             config.name,

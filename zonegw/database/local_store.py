@@ -23,6 +23,7 @@ from typing import Any
 import lmdb
 
 from raftreg.service import mapped_file
+from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from zonegw.config.limits import Limits
 from zonegw.database import adoption, store_identity
@@ -155,7 +156,8 @@ class LocalStore(Store):
         self._commit_due = False
         self._pauses = self._postponed = 0
         self._closed = False
-        self._check_format()
+        with closed_on_failure(self.abandon):
+            self._check_format()
 
     def _notice_first_release(self) -> None:
         try:
@@ -405,6 +407,10 @@ class LocalStore(Store):
             self._thread.shutdown()
         self.env.close()
         os.close(self._lock)
+
+    def abandon(self) -> None:
+        """Close without the writes of a start that has failed."""
+        self.close(commit=False)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
+from raftreg.service.failed_start import closed_on_failure, stopped_on_failure
 from zonegw.api.app import build_forwarded_images_app
 from zonegw.api.interzone import build_forwarded_interzone_app
 from zonegw.api.monitoring import metrics_response
@@ -19,6 +20,7 @@ from zonegw.background import Background
 from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
+from zonegw.database.local_store import LocalStore
 from zonegw.errors import ConfigError, GatewayError, Unavailable
 from zonegw.gateway.listeners import Address, Listeners
 from zonegw.gateway.machine import Machine, open_store
@@ -64,12 +66,14 @@ class GroupGateway:
         self._background = Background(limits)
 
         store = open_store(config)
-        try:
+        with closed_on_failure(store.abandon):
             check_unfinished(store)
-            self.replica = replica = Replica(config.data_dir, rules, engine_limits(limits, rules), self.connections)
-        except BaseException:
-            store.close()
-            raise
+            self.replica = Replica(config.data_dir, rules, engine_limits(limits, rules), self.connections)
+            with closed_on_failure(self.replica.close):
+                self._assemble(store)
+
+    def _assemble(self, store: LocalStore) -> None:
+        config, rules, limits, replica = self.config, self._rules, self.config.limits, self.replica
         replica.on_removed(partial(_end, self.failed))
         self.peers = Peers(replica, limits)
         self.stores = ReplicatedStores(config, rules, self.peers)
@@ -113,6 +117,11 @@ class GroupGateway:
     # Start.
 
     async def __aenter__(self) -> "GroupGateway":
+        async with stopped_on_failure(self._stop):
+            await self._start()
+        return self
+
+    async def _start(self) -> None:
         listeners, router, limits = self.listeners, self._router, self.config.limits
         images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
         zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
@@ -152,7 +161,6 @@ class GroupGateway:
             "fitness": self.fitness.run,
         }  # fmt: skip
         self._background.start(tasks, self._fail)
-        return self
 
     async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:
         async def send(leader: str) -> None:
@@ -173,6 +181,9 @@ class GroupGateway:
     async def __aexit__(self, *exc: object) -> None:
         if not self.failed.done():
             await self._drain()
+        await self._stop()
+
+    async def _stop(self) -> None:
         await self.machine.blobs.transfers.stop_imports()
         await self.machine.copying.stop()
         await self.listeners.stop()
@@ -221,12 +232,9 @@ class Witness:
         self.metrics = PeerMetrics()
         self.metrics.registry.register(ConnectionMetrics("zonegw", self._connections))
         self._background = Background(config.limits)
-        try:
+        with closed_on_failure(self._store.close):
             limits = engine_limits(config.limits, config.group)
             self.replica = Replica(config.data_dir, config.group, limits, self._connections)
-        except BaseException:
-            self._store.close()
-            raise
         self.replica.on_removed(partial(_end, self.failed))
         self.metrics.registry.register(CertificateMetrics("zonegw", None, self.replica.holder))
 
@@ -234,10 +242,11 @@ class Witness:
         return metrics_response(self.metrics, gauges_of_witness(self.replica))
 
     async def __aenter__(self) -> "Witness":
-        if self._monitoring_listen:
-            routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._scraped)]
-            self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
-        await self.replica.start()
+        async with stopped_on_failure(self.__aexit__):
+            if self._monitoring_listen:
+                routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._scraped)]
+                self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
+            await self.replica.start()
         self._background.start({"group renewal": self.replica.holder.run}, partial(_fail, self.failed))
         return self
 

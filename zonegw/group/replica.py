@@ -26,6 +26,7 @@ from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
 from raftreg.raft.founding import Standing
 from raftreg.raft.snapshots import Fatal
+from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.process_end import end_process
 from raftreg.storage.errors import StoreError
@@ -118,7 +119,8 @@ class Replica(Host):
         machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
         try:
             store = _opened(replica_directory(data_dir), self.record, limits, runtime)
-            super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, has_pulse=True)
+            with closed_on_failure(store.close):
+                super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, has_pulse=True)
         except (StoreError, UnknownLevel) as error:
             raise ConfigError(str(error)) from None
         self._housekeeping_at = now()  # no link is missed before it could be made

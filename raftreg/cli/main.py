@@ -26,7 +26,7 @@ from raftreg.cli.connection import (
 from raftreg.config import ConfigError
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import grouped_help
+from raftreg.service.printing import grouped_help, parsed
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\
@@ -60,7 +60,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that this terminal lacks
     argv = sys.argv[1:] if argv is None else argv
-    arguments = parser(argv[0] if argv else None).parse_args(argv)
+    arguments = parsed(parser(argv[0] if argv else None), argv)
     try:
         return int(arguments.run(arguments))
     except (ConfigError, InitError, StoreError, lmdb.Error) as error:

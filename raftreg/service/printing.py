@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from rich.cells import cell_len
@@ -129,3 +129,11 @@ def _wrapped(text: str, width: int) -> list[str]:
         else:
             lines.append(word)
     return lines or [""]
+
+
+def parsed(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
+    """`openstack` takes options before the command. argparse would call the value of one an unknown command."""
+    option = words[0].partition("=")[0] if words else ""
+    if option.startswith("--") and not any(own.startswith(option) for own in ("--help", "--version")):
+        top.error(f"options follow the command: {top.prog} COMMAND {option} ...")
+    return top.parse_args(words)

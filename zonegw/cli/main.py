@@ -24,7 +24,7 @@ import lmdb
 from raftreg.service import logs, mistakes
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import PlainTable, grouped_help
+from raftreg.service.printing import PlainTable, grouped_help, parsed
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -103,7 +103,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command. The exit status is 0, 1 after a failure, or 2 for a wrong command line or configuration."""
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
         sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that the locale lacks
-    chosen = parser().parse_args(arguments)
+    chosen = parsed(parser(), sys.argv[1:] if arguments is None else arguments)
     try:
         return int(chosen.run(chosen))
     except ConfigError as error:

@@ -249,6 +249,14 @@ def test_a_gateway_names_the_store_that_is_damaged(text: bytes, here: Path, capf
     assert "data/store" in check("serve --config X", gateway(), capfd, zonegw)
 
 
+@pytest.mark.parametrize("run", [raftreg, zonegw])
+@pytest.mark.parametrize("command", ["--config x status", "--config=x status"])
+def test_an_option_before_the_command_is_shown_in_its_place(run, command, capfd):
+    with pytest.raises(SystemExit, match="2"):
+        run(command.split())
+    assert "COMMAND --config ..." in capfd.readouterr().err
+
+
 def test_an_address_in_use_is_named(here: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

@@ -55,6 +55,7 @@ class DeclaredProcess(RegistryProcess):
             super().start()
         else:
             self.begin()
+            self.fatal_reason = None
             self.spawn(self._found(own))
 
     async def _found(self, own: Empty) -> None:
@@ -66,7 +67,6 @@ class DeclaredProcess(RegistryProcess):
 
     def run(self) -> None:
         if self.alive and self.peer is None and self.paused_until <= self.world.now and has_store(self.directory):
-            self.fatal_reason = None
             self._build()
         super().run()
 

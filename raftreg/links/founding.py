@@ -48,7 +48,7 @@ class Founding:
         self._name, self._own, self.holder, self.connections, self._program = name, own, holder, connections, program
         self._others = {other: address for other, address in sorted(peers.items()) if other != name}
         self._told_a_founder = False
-        self._accepted: set[FrameProtocol] = set()
+        self._accepted: dict[FrameProtocol, None] = {}  # ordered, so that a simulation can be repeated
         self.waits_for = "it asks the other peers"
 
     async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Found | Join:
@@ -79,12 +79,12 @@ class Founding:
 
     def _accept(self) -> FrameProtocol:
         link = FrameProtocol(HELLO_BYTES_MAX, self._on_frame)
-        self._accepted.add(link)
+        self._accepted[link] = None
         asyncio.get_running_loop().call_later(_ASK_MAX_S, self._end, link)
         return link
 
     def _end(self, link: FrameProtocol) -> None:
-        self._accepted.discard(link)
+        self._accepted.pop(link, None)
         self.connections.cut(link, "no_hello")
 
     def _on_frame(self, link: FrameProtocol, message: Message) -> None:

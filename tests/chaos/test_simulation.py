@@ -94,10 +94,11 @@ def test_a_run_that_is_stopped_says_what_it_did_until_then(
 
 
 @pytest.mark.release
-def test_a_seed_gives_the_same_events_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["--observers=1", "--declared"])
+def test_a_seed_gives_the_same_events_again(tmp_path: Path, kind: str) -> None:
     """Also in another process and together with other seeds."""
-    alone = simulate(tmp_path, "--seeds", 1, "--base", 51, "--peers", 5, "--observers", 1, "--trace")
-    again = simulate(tmp_path, "--seeds", 2, "--base", 50, "--peers", 5, "--observers", 1, "--trace", "--jobs", 1)
+    alone = simulate(tmp_path, "--seeds", 1, "--base", 51, "--peers", 5, kind, "--trace")
+    again = simulate(tmp_path, "--seeds", 2, "--base", 50, "--peers", 5, kind, "--trace", "--jobs", 1)
     assert (alone.returncode, again.returncode) == (0, 0), alone.stdout + again.stdout
     digest = re.compile(r"^events of seed 51: (\w+)$", re.MULTILINE)
     assert digest.findall(alone.stdout) == digest.findall(again.stdout) != []

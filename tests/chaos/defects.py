@@ -107,10 +107,10 @@ def blocks_not_fenced() -> None:
 
 def last_copies_not_kept() -> None:
     """The registry lets the copy of a rotated backup go, although its successor has not arrived."""
-    from raftreg.state.servers import kept
+    from raftreg.state.servers import standing
 
-    genuine = kept.put
-    kept.put = lambda ctx, zone, image, is_last: genuine(ctx, zone, image, is_last=False)
+    # A lost record alone would not do: the zone retains a copy until it is given a reason to delete it.
+    standing.has_moved = lambda newer, zone: True
 
 
 DEFECTS = {

@@ -164,7 +164,8 @@ class Nights:
         await eventually(holds)
 
     async def is_reported(self):
-        reported = {made.server: made.night for made in await self.reported()}
+        """Until the next spot checks, the report also names copies that a rollback has removed from the store."""
+        reported = {made.server: made.night for made in await self.reported() & await self.in_store()}
         assert all(reported.get(server, 0) >= night for server, night in self.ledger.served.items()), reported
 
     async def settle(self):
@@ -511,6 +512,13 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
 async def test_a_sequence_that_has_lost_backups_keeps_them(tmp_path, keep_s, steps):
     async with recovery_site(tmp_path) as site:
         await Nights(site, keep_s, random.Random(0)).run(steps.split())
+
+
+@pytest.mark.release
+async def test_older_copies_are_registered_again_after_slow_spot_checks(tmp_path):
+    steps = "good_night snapshot_during_copies night_without_copies roll_back_machine roll_back_ams"
+    async with recovery_site(tmp_path, options={"deletions_look_s": 4, "lost_data_retry_s": 9}) as site:
+        await Nights(site, 0, random.Random(0)).run(steps.split())
 
 
 def rows_in(table):

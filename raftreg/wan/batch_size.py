@@ -1,0 +1,30 @@
+"""Sizes batches and pages by the link's throughput. An interrupted request is repeated whole, so it should be short."""
+
+from raftreg.wan.paths import Paths
+
+TARGET_S = 4.0
+"""How long one request should take. On a long path it may take a stall timeout, or round trips would dominate."""
+_GROWTH_MAX = 4
+
+
+class BatchSize:
+    """The number of `rows` for the next request. It begins at `most`, so that a fast link loses no time."""
+
+    def __init__(self, most: int, paths: Paths) -> None:
+        self._most = most
+        self._paths = paths
+        self.rows = most
+
+    def record_success(self, rows: int, took_s: float) -> None:
+        """Adapt to a request that has transferred `rows`."""
+        target_s = max(TARGET_S, self._paths.stall_s)
+        fitting = round(rows * target_s / max(took_s, target_s / _GROWTH_MAX))
+        if took_s <= target_s:
+            self.rows = min(max(self.rows, fitting), self._most)
+        else:
+            # A few rows may also be slow because of a failover, which says little about the link.
+            self.rows = max(min(self.rows, fitting), self.rows // _GROWTH_MAX, 1)
+
+    def record_failure(self) -> None:
+        """Halve the size after an interrupted request: the link may never stay up for long enough."""
+        self.rows = max(self.rows // 2, 1)

@@ -1,0 +1,301 @@
+"""HTTP over the WAN: a connector that measures its paths, and a timeout that watches a request's connection."""
+
+import asyncio
+import math
+import socket
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import lru_cache, partial
+from types import TracebackType
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.connector import Connection
+from yarl import URL
+
+from raftreg.wan import tcp
+from raftreg.wan.idle_timeout import IdleTimeout
+from raftreg.wan.paths import STALL_MAX_S, Path, Paths
+
+# How long a connection attempt goes on after its request has left, and how long its connection then waits for one.
+_SPARE_MAX_S = STALL_MAX_S
+# One for TCP, and one for TLS.
+_HANDSHAKE_ROUND_TRIPS = 2
+# A handshake that suggests a longer round trip has waited for a busy or paused peer.
+_HANDSHAKE_ROUND_TRIP_MAX_S = 1.5
+# A host acknowledges packets within this time on a fast link, however busy its program is.
+_ACK_MAX_S = 1.0
+
+_DIAL: ContextVar["_Dial"] = ContextVar("dial")
+_REQUEST: ContextVar["RequestTimeout | None"] = ContextVar("request", default=None)
+
+
+@lru_cache(256)
+def address_of(url: str) -> tuple[str | None, int | None]:
+    """Return the key of a URL in `Paths`. An invalid URL is left for the request to report."""
+    try:
+        parsed = URL(url)
+        return parsed.raw_host, parsed.port
+    except ValueError:
+        return None, None
+
+
+class _Dial:
+    """One attempt to connect. It runs in a `task` of its own, so that it can outlast its request."""
+
+    def __init__(self, path: Path, connect: Callable[[], Coroutine[Any, Any, ResponseHandler]]) -> None:
+        self._path = path
+        self._loop = asyncio.get_running_loop()
+        self._sockets: list[socket.socket] = []
+        self._resolved_at: float | None = None
+        self._began_at = self._loop.time()
+        self.task = asyncio.create_task(self._run(connect))
+
+    async def _run(self, connect: Callable[[], Coroutine[Any, Any, ResponseHandler]]) -> ResponseHandler:
+        token = _DIAL.set(self)
+        try:
+            protocol = await connect()
+        finally:
+            _DIAL.reset(token)
+        info = tcp.read_info(tcp.socket_of(protocol.transport))
+        # After a retransmission, the duration may include the end of a partition.
+        if len(self._sockets) == 1 and (info is None or not info.retransmissions):
+            round_trip_s = (self._loop.time() - self._began_at - self.lookup_s) / _HANDSHAKE_ROUND_TRIPS
+            self._path.record_round_trip(min(round_trip_s, _HANDSHAKE_ROUND_TRIP_MAX_S))
+        self.measure()
+        return protocol
+
+    @staticmethod
+    def create_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+        """Create a socket for the dial of the calling task."""
+        dial = _DIAL.get()
+        if dial._resolved_at is None:
+            dial._resolved_at = dial._loop.time()
+        dial._sockets.append(socket.socket(*address[:3]))
+        return dial._sockets[-1]
+
+    @property
+    def lookup_s(self) -> float:
+        """How long the lookup of the host's name has taken so far."""
+        return (self._resolved_at or self._loop.time()) - self._began_at
+
+    @property
+    def is_connected(self) -> bool:
+        task = self.task
+        return task.done() and not task.cancelled() and not task.exception() and task.result().is_connected()
+
+    def measure(self) -> None:
+        """Record TCP's round trip, which is known before the TLS handshake ends."""
+        for info in filter(None, map(tcp.read_info, self._sockets)):
+            self._path.record_at_least(info.round_trip_s)
+
+    def close(self) -> None:
+        if self.is_connected:
+            self.task.result().abort()
+        self.task.cancel()
+
+
+class Connector(aiohttp.TCPConnector):
+    """A connector whose timeout `sock_connect` is extended to the stall timeout of the path.
+
+    One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
+    the spare measures the round trip and serves the next request. So timeouts need no backoff, which would slow down
+    the failover from a dead host.
+    """
+
+    def __init__(self, paths: Paths, **options: Any) -> None:
+        super().__init__(socket_factory=_Dial.create_socket, **options)
+        self._paths = paths
+        self._spares: dict[object, _Dial] = {}
+        self._used_at: WeakKeyDictionary[ResponseHandler, float] = WeakKeyDictionary()
+
+    async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
+        """Return a connection, and hand it to the caller's `RequestTimeout`."""
+        path = self._paths[req.url.raw_host, req.url.port]
+        while True:
+            connection = await super().connect(req, *arguments, **options)
+            assert connection.protocol is not None
+            used_at = self._used_at.get(connection.protocol)
+            if used_at is None or used_at >= path.broken_at:
+                break
+            connection.close()  # a NAT that has forgotten one idle connection has forgotten the others too
+        self._used_at[connection.protocol] = asyncio.get_running_loop().time()
+        if (request := _REQUEST.get()) is not None:
+            request.watch(connection, path, is_reused=used_at is not None)
+        return connection
+
+    async def _create_connection(
+        self, req: aiohttp.ClientRequest, traces: list[Any], timeout: aiohttp.ClientTimeout
+    ) -> ResponseHandler:
+        key = req.connection_key
+        if (protocol := self._take_spare(key)) is not None:
+            return protocol
+        path = self._paths[req.url.raw_host, req.url.port]
+        dial = _Dial(path, partial(super()._create_connection, req, traces, aiohttp.ClientTimeout()))
+
+        def limit_s() -> float:
+            for running in (dial, *self._spares.values()):
+                running.measure()
+            return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s)
+
+        try:
+            async with IdleTimeout(limit_s):
+                return await self._race_with_spare(key, dial)
+        except (TimeoutError, asyncio.CancelledError):
+            self._keep_as_spare(key, dial)
+            raise
+
+    async def _race_with_spare(self, key: object, dial: _Dial) -> ResponseHandler:
+        """Return the first connection. The spare alone is not enough: it may date from a partition."""
+        if (spare := self._spares.get(key)) is not None:
+            await asyncio.wait([dial.task, spare.task], return_when=asyncio.FIRST_COMPLETED)
+            if (protocol := self._take_spare(key)) is not None:
+                self._keep_as_spare(key, dial)
+                return protocol
+        await asyncio.wait([dial.task])
+        return dial.task.result()
+
+    def _take_spare(self, key: object) -> ResponseHandler | None:
+        spare = self._spares.get(key)
+        if spare is None or not spare.task.done():
+            return None
+        del self._spares[key]
+        return spare.task.result() if spare.is_connected else None
+
+    def _keep_as_spare(self, key: object, dial: _Dial) -> None:
+        if self.closed or key in self._spares:
+            dial.close()
+        else:
+            self._spares[key] = dial
+            asyncio.get_running_loop().call_later(_SPARE_MAX_S, self._drop_spare, key, dial)
+
+    def _drop_spare(self, key: object, dial: _Dial) -> None:
+        if self._spares.get(key) is dial:
+            self._spares.pop(key).close()
+
+    async def close(self, *, abort_ssl: bool = False) -> None:
+        while self._spares:
+            self._spares.popitem()[1].close()
+        await super().close(abort_ssl=abort_ssl)
+
+
+class StaleConnection(aiohttp.ClientConnectionError):
+    """A pooled connection has lost all packets of a request, as when a NAT has forgotten it. A new one may work."""
+
+
+class RequestTimeout:
+    """Raises TimeoutError when the request in its block has moved no data for `idle_s` and for the path's `stall_s`.
+
+    The request must use a `Connector`. The block may be entered again, to read more of the response; each time it ends
+    after `total_s` in any case. Requests that wait for each other at the server set `shares_progress`. A caller that
+    `retries_stale` gets StaleConnection, without waiting for the whole timeout.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        idle_s: float,
+        *,
+        total_s: float = math.inf,
+        shares_progress: bool = False,
+        retries_stale: bool = False,
+    ) -> None:
+        self.path = path
+        self._idle_s = idle_s
+        self._total_s = total_s
+        self._shares_progress = shares_progress
+        self._retries_stale = retries_stale
+        self._clock = asyncio.get_running_loop().time
+        self._sent_at = self._clock()
+        self._timeout: IdleTimeout | None = None
+        self._connection: Connection | None = None
+        self._transport: asyncio.Transport | None = None
+        self._info: tcp.TcpInfo | None = None
+        self._is_reused = False
+        self._is_stale = False
+        self._progress = 0
+
+    @property
+    def elapsed_s(self) -> float:
+        """The time since the request got its connection."""
+        return self._clock() - self._sent_at
+
+    @property
+    def has_connected(self) -> bool:
+        return self._connection is not None
+
+    async def __aenter__(self) -> None:
+        self._timeout = IdleTimeout(self.limit_s, self._poll, total_s=self._total_s)
+        await self._timeout.__aenter__()
+        self._task = asyncio.current_task()
+        self._token = _REQUEST.set(self)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        assert self._timeout is not None
+        if kind is not GeneratorExit:  # the garbage collector runs in another context
+            _REQUEST.reset(self._token)
+        try:
+            await self._timeout.__aexit__(kind, error, trace)
+        except TimeoutError:
+            self._abandon_connection()
+            if self._is_stale:
+                raise StaleConnection("the connection was dropped on the way, as by a NAT or a firewall") from None
+            raise
+        finally:
+            self._timeout = None  # it refers back to this object
+            self._task = None
+
+    def limit_s(self) -> float:
+        """Return how long the request may be idle."""
+        return max(self._idle_s, self.path.stall_s)
+
+    def watch(self, connection: Connection, path: Path, *, is_reused: bool) -> None:
+        """Take the connection on which the request is about to be sent."""
+        if self._timeout is None or asyncio.current_task() is not self._task:
+            return  # a task that was started in the block has inherited its context
+        self._connection = connection
+        self._transport = connection.transport
+        self._info = None
+        self._is_reused = is_reused
+        self._sent_at = self._clock()
+        self.path = path
+        self._timeout.restart()
+
+    def record_progress(self) -> None:
+        """Report that data have moved. Callers do so for what they read, since only Linux has TCP's counters."""
+        self._progress += 1
+        if self._shares_progress:
+            self.path.shared_progress += 1
+
+    def _poll(self) -> int:
+        before = self._info
+        # A connection that is back in the pool has no transport here, so its next request doesn't count.
+        self._info = tcp.read_info(tcp.socket_of(self._connection.transport)) if self._connection else None
+        if self._info is not None:
+            self.path.record_at_least(self._info.round_trip_s)
+            if before is not None and self._info.progress != before.progress:
+                self.record_progress()
+        is_overdue = self.elapsed_s >= max(_ACK_MAX_S, self.path.stall_s)
+        self._is_stale = self._retries_stale and self._is_reused and is_overdue and self._is_unacknowledged()
+        if self._is_stale and self._timeout is not None:
+            self._timeout.expire()
+        return self.path.shared_progress if self._shares_progress else self._progress
+
+    def _is_unacknowledged(self) -> bool:
+        """Whether the other host has acknowledged no packet for most of the request's time."""
+        info = self._info
+        return info is not None and info.unacked_segments > 0 and info.last_ack_ms_ago / 1000 > 0.9 * self.elapsed_s
+
+    def _abandon_connection(self) -> None:
+        if self._is_unacknowledged():
+            self.path.broken_at = self._clock()
+        # Closing a TLS connection sends all that is buffered, and waits for the other end.
+        if self._transport is not None and self._transport.is_closing():
+            tcp.discard_on_close(tcp.socket_of(self._transport))
+            with suppress(AttributeError):  # it has closed completely
+                self._transport.abort()

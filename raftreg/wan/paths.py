@@ -1,0 +1,70 @@
+"""The measured round trips to other hosts, and the timeouts that follow from them.
+
+A timeout is the longer of its configured value and a number of round trips. So on a fast link the configured value
+holds, and failover is as quick as it says.
+"""
+
+import math
+
+STALL_ROUND_TRIPS = 6
+"""Silence for so many round trips is a stall. TCP retransmits a lost packet twice in this time."""
+STALL_MAX_S = 20.0
+"""The longest stall timeout: that of a round trip of 1.5 s with a queue of about 2 s."""
+STALLS_PER_DEADLINE = 3
+"""Stalls that fit into the deadline of work that retries: one for each voter of a usual registry."""
+# The weight of a longer round trip. A single slow response is mostly a busy peer or a lost packet.
+_RISE = 0.25
+
+
+class Path:
+    """The network path to one host and port."""
+
+    def __init__(self, paths: "Paths") -> None:
+        self._paths = paths
+        self.round_trip_s: float | None = None
+        # Rises with the progress of all requests that wait for each other (`RequestTimeout`).
+        self.shared_progress = 0
+        # When a connection last lost its packets, by the event loop's clock. Connections idle since then are closed.
+        self.broken_at = -math.inf
+
+    @property
+    def stall_s(self) -> float:
+        """How long this path may be silent although it works. Until it is measured, the slowest other path counts."""
+        if self.round_trip_s is None:
+            return self._paths.stall_s
+        return min(STALL_ROUND_TRIPS * self.round_trip_s, STALL_MAX_S)
+
+    def record_round_trip(self, seconds: float) -> None:
+        """Record the duration of a small request that the other host answers without work."""
+        known_s = self.round_trip_s
+        if known_s is None or seconds < known_s:
+            self.round_trip_s = seconds
+        else:
+            self.round_trip_s = known_s + _RISE * (seconds - known_s)
+
+    def record_at_most(self, seconds: float) -> None:
+        """Record the duration of any request, which is an upper bound of the round trip."""
+        if self.round_trip_s is not None and seconds < self.round_trip_s:
+            self.round_trip_s = seconds
+
+    def record_at_least(self, seconds: float) -> None:
+        """Record TCP's own measurement. It is a lower bound, since the connection may end at a proxy."""
+        if seconds > (self.round_trip_s or 0):
+            self.round_trip_s = seconds
+
+
+class Paths(dict[tuple[str | None, int | None], Path]):
+    """The paths to the hosts of one service, by host and port. A path is created at its first use."""
+
+    def __missing__(self, address: tuple[str | None, int | None]) -> Path:
+        path = self[address] = Path(self)
+        return path
+
+    @property
+    def stall_s(self) -> float:
+        """The `stall_s` of the slowest path; 0 before the first measurement."""
+        return max((path.stall_s for path in self.values() if path.round_trip_s is not None), default=0.0)
+
+    def extend_deadline(self, configured_s: float) -> float:
+        """Return a deadline that leaves time for retries on the slowest path."""
+        return max(configured_s, STALLS_PER_DEADLINE * self.stall_s)

@@ -1,0 +1,61 @@
+"""Reads what Linux knows about a TCP connection. Other systems report nothing, and callers must work without it."""
+
+import asyncio
+import socket
+import struct
+from contextlib import suppress
+from typing import NamedTuple
+
+# The fields of `TcpInfo` in Linux's struct tcp_info, which has them all since 4.18.
+_LAYOUT = struct.Struct("=16xI4xI28xI8xI28xI16xQ16xIII36xI")
+_NO_LINGER = struct.pack("ii", 1, 0)
+
+
+class TcpInfo(NamedTuple):
+    """The state of one connection. Segments count as received or delivered even while an earlier one is missing."""
+
+    segment_bytes: int
+    unacked_segments: int
+    last_ack_ms_ago: int
+    round_trip_us: int
+    retransmissions: int
+    acked_bytes: int
+    unsent_bytes: int
+    min_round_trip_us: int
+    received_segments: int
+    delivered_segments: int
+
+    @property
+    def round_trip_s(self) -> float:
+        """The smoothed round trip, which includes the time in the link's queues; 0 before the first response."""
+        return self.round_trip_us / 1e6
+
+    @property
+    def progress(self) -> int:
+        """A count that rises while data cross the link in either direction."""
+        return self.received_segments + self.delivered_segments
+
+
+def socket_of(transport: asyncio.BaseTransport | None) -> socket.socket | None:
+    """Return the socket of a transport, or None if it has none any more."""
+    try:
+        return None if transport is None else transport.get_extra_info("socket")
+    except (AttributeError, OSError):  # a closed TLS transport
+        return None
+
+
+def read_info(connection: socket.socket | None) -> TcpInfo | None:
+    """Return the state of a socket, or None if it is closed, is not TCP, or the system doesn't report it."""
+    if connection is None or not hasattr(socket, "TCP_INFO"):
+        return None
+    try:
+        return TcpInfo._make(_LAYOUT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
+    except (OSError, ValueError, struct.error):
+        return None
+
+
+def discard_on_close(connection: socket.socket | None) -> None:
+    """Have the system drop unsent data when the socket closes. They would compete with the retry for the link."""
+    if connection is not None:
+        with suppress(OSError, ValueError):
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)

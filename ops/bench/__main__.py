@@ -2,7 +2,7 @@
 
     make bench                     everything, in half an hour; QUICK=1: in five minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
-    make bench ARGS="registry gateway --no-rivals --baseline 3c86735"
+    make bench ARGS="registry gateway --no-rivals --baseline e3e4e28"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx

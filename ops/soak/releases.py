@@ -18,7 +18,7 @@ from ops.package import release
 from ops.package.release import BuildError, Skipped, run
 
 # Stands for the previous release until there is a tag.
-PREVIOUS = "3c86735"
+PREVIOUS = "e3e4e28"
 ZONE, GATEWAY = "fra", "fra-1"
 # Only keys that every release has known: a new release must read the files of the previous one.
 _GATEWAY_CONFIG = """\

@@ -40,13 +40,7 @@ def upgrade_the_chart(shell: Shell) -> None:
     del values["zone"]["registryEndpoints"]
     shell.path("ams.yaml").write_text(for_one_node(json.dumps(values)))
     shell.sh(_SECRETS)
-    # The peers of 0.3.0's chart start only with such a volume.
-    cover = {
-        "volumes": [{"name": "etc", "emptyDir": {}}],
-        "volumeMounts": [{"name": "etc", "mountPath": "/etc/raftreg"}],
-    }
-    shell.path("cover.yaml").write_text(json.dumps({"registry": cover, "image": {"tag": tag}}))
-    shell.sh("helm install ams release/source/ops/helm --values ams.yaml,cover.yaml --wait --timeout 10m")
+    shell.sh(f"helm install ams release/source/ops/helm --values ams.yaml --set image.tag={tag} --wait --timeout 10m")
     Tenant(shell, IMAGES).upload()
     shell.sh("helm upgrade ams ops/helm --reuse-values; kubectl rollout status statefulset/ams-registry")
     shell.until("kubectl exec ams-registry-0 -- sh -c 'raftreg backup verify /var/lib/raftreg/backups/*.backup'")

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,6 @@ from chaos.checker.changes import FIRST_EPOCH, ImageChange, change_of, revision_
 from chaos.checker.checks import Evidence
 from chaos.checker.results import Check, Image
 from chaos.checker.validators.groups import Files, GroupEvidence, check_files
-from chaos.cluster.cluster import Zone
 from chaos.cluster.groups import disks
 from chaos.cluster.groups.group import Group
 from chaos.cluster.processes import wait_until
@@ -58,7 +58,7 @@ async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvide
     }  # fmt: skip
 
     async def ask(peer: str) -> None:
-        async with ImagesApi(Zone(group.url(peer), cluster.zones[zone].token)) as api:
+        async with ImagesApi(replace(cluster.zones[zone], url=group.url(peer))) as api:
             images = await api.images()
             active = [image["id"] for image in images if image["status"] == "active"]
             found["listings"][peer] = [*images]

@@ -27,6 +27,8 @@ from chaos.cluster.ports import Reservation, listens
 from chaos.cluster.processes import Process, ProcessError, python_command, run_module, wait_until
 from chaos.cluster.readout import gateway_status, get_json
 from chaos.cluster.state_file import PROXY, ClusterError, describe, write_private
+from chaos.cluster.wan.link import WanLink
+from chaos.cluster.wan.profiles import Profile
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
@@ -39,10 +41,11 @@ CONSOLE = "console"
 
 @dataclass(frozen=True)
 class Zone:
-    """The URL of a zone's Images API, and the token of its demo user."""
+    """The URL of a zone's Images API, and the token of its demo user. `status_token` replaces it for the status."""
 
     url: str
     token: str
+    status_token: str | None = None
 
 
 class Cluster:
@@ -53,6 +56,9 @@ class Cluster:
     `groups={"fra": 3}` makes that zone three gateways behind a balancer, with `group_rules` in their table [group].
     After `prepare`, `self.groups` has a `Group` for each such zone. `stores` are the [[stores]] of every gateway,
     and `image_settings` are added to its table [images].
+
+    `wan={"fra": PROFILES["dsl"]}` puts that zone, or an observer, behind a packet-level link, whose losses follow
+    `wan_seed`. After `prepare`, `self.wan` has a `WanLink` for each.
     """
 
     def __init__(
@@ -71,8 +77,15 @@ class Cluster:
         group_rules: Mapping[str, Any] | None = None,
         stores: Sequence[Mapping[str, Any]] = (),
         image_settings: Mapping[str, Any] | None = None,
+        wan: Mapping[str, Profile] | None = None,
+        wan_seed: int = 0,
     ) -> None:
         self.base = base
+        self.wan: dict[str, WanLink] = {}
+        self._wan_profiles = wan or {}
+        self._wan_seed = wan_seed
+        if unknown := self._wan_profiles.keys() - {*gateways.values(), *observers}:
+            raise ValueError(f"`wan` takes the cluster's zones and observers, not {sorted(unknown)}")
         self.wiring = Wiring(
             base,
             tuple(peers),
@@ -85,6 +98,7 @@ class Cluster:
             group_rules or {},
             stores,
             image_settings or {},
+            self.wan,
         )
         self.state_file = state_file or base / "cluster.json"
         self.processes: dict[str, Process] = {}
@@ -117,6 +131,8 @@ class Cluster:
         """Write the files and create links and processes. Only the proxy is started. Raises ClusterError."""
         try:
             self.base.mkdir(parents=True, exist_ok=True)
+            for site, profile in self._wan_profiles.items():
+                self.wan[site] = WanLink(profile, f"{self._wan_seed}.{site}")
             if self._proxied:
                 self._start_links()
             self.wiring.write(self._links)
@@ -224,6 +240,8 @@ class Cluster:
         if self._links is not None and PROXY not in self.processes:
             self._links.close()
         self.release_ports()
+        for link in self.wan.values():
+            link.close()
         self.state_file.unlink(missing_ok=True)
 
     def release_ports(self) -> None:
@@ -336,7 +354,11 @@ class Cluster:
     def zones(self) -> dict[str, Zone]:
         """The Images API of each zone: one gateway, or the balancer of a group."""
         return {
-            zone: Zone(f"http://{self.wiring.listen(f'images-{gateway}')}", self.wiring.token(gateway))
+            zone: Zone(
+                f"http://{self.wiring.listen(f'images-{gateway}')}",
+                self.wiring.token(gateway),
+                self.wiring.status_token(gateway),
+            )
             for gateway, zone in self.wiring.gateways.items()
         }
 
@@ -417,10 +439,12 @@ class Cluster:
         self._add(peer, python_command("raftreg.cli.main", "serve", "--config", path / "raftreg.toml"), path)
 
     def _add(self, name: str, command: Sequence[str], data_dir: Path) -> None:
-        self.processes[name] = Process(name, command, log=self.base / "logs" / f"{name}.log", data_dir=data_dir)
+        log = self.base / "logs" / f"{name}.log"
+        self.processes[name] = Process(name, command, log=log, data_dir=data_dir, launcher=self.wiring.launcher(name))
 
     def _start_links(self) -> None:
-        control = proxies.external_server()
+        # A server on the host can't be reached from the namespaces of packet-level links.
+        control = None if self.wan else proxies.external_server()
         if control is None:
             self._proxy_port = Reservation()
             control = self._proxy_port.address

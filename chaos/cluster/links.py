@@ -92,11 +92,11 @@ class Links:
         """The version of the proxy. The first successful call shows that it is ready."""
         return self._call("asking for the version", lambda: str(self._request("GET", "/version").text))
 
-    def create(self, name: str, upstream: str) -> str:
-        """Create a link to HOST:PORT and return the address to connect to instead."""
+    def create(self, name: str, upstream: str, host: str = ports.HOST) -> str:
+        """Create a link to HOST:PORT and return the address on `host` to connect to instead."""
         ports.split(upstream)
         proxy = self._call(
-            f"making link {name}", lambda: self._client.create(upstream, self._prefix + name, "127.0.0.1:0")
+            f"making link {name}", lambda: self._client.create(upstream, self._prefix + name, f"{host}:0")
         )
         self._addresses[name] = str(proxy.listen)
         return self._addresses[name]

@@ -9,7 +9,7 @@ HOST = "127.0.0.1"
 
 
 class Reservation:
-    """A free TCP port on loopback, reserved until `release`.
+    """A free TCP port of `host`, reserved until `release`.
 
     On Linux, a bound socket that doesn't listen keeps the port from being chosen for others, while a server that sets
     SO_REUSEADDR (as asyncio does) can still bind it. On other systems such a bind fails, so the port is only known to
@@ -17,10 +17,11 @@ class Reservation:
     been free a moment ago.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, host: str = HOST) -> None:
+        self._host = host
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self._socket.bind((HOST, 0))
+        self._socket.bind((host, 0))
         self.port: int = self._socket.getsockname()[1]
         if sys.platform != "linux":
             self.release()
@@ -28,7 +29,7 @@ class Reservation:
     @property
     def address(self) -> str:
         """HOST:PORT, to listen on or to connect to."""
-        return f"{HOST}:{self.port}"
+        return f"{self._host}:{self.port}"
 
     def release(self) -> None:
         """Release the port. Can be called twice."""

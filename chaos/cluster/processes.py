@@ -174,7 +174,8 @@ def run_module(module: str, *arguments: object, timeout_s: float, status: int = 
 class Process:
     """One program with its own session and log file; it can be started again after it has ended.
 
-    By default it runs at the top of the checkout in a clean environment.
+    By default it runs at the top of the checkout in a clean environment. `launcher` is a command that executes the
+    program in its own place, such as `nsenter`.
     """
 
     def __init__(
@@ -186,7 +187,9 @@ class Process:
         data_dir: Path | None = None,
         env: Mapping[str, str] | None = None,
         cwd: Path = ROOT,
+        launcher: Sequence[str] = (),
     ) -> None:
+        self._launcher = launcher
         self.name, self.command, self.log, self.data_dir = name, list(command), log, data_dir or log.parent
         self._env, self._cwd = dict(environment.clean(os.environ) if env is None else env), cwd
         self._popen: subprocess.Popen[bytes] | None = None
@@ -199,7 +202,7 @@ class Process:
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self._popen = popen(
-                self.command,
+                [*self._launcher, *self.command],
                 cwd=self._cwd,
                 env=self._env | dict(extra_env or {}),
                 stdin=subprocess.DEVNULL,

@@ -52,7 +52,7 @@ def get_json(
 
 def gateway_status(wiring: Wiring, gateway: str, address: str | None = None) -> dict[str, Any] | None:
     """The status of a gateway at its own address or at `address`; None without a successful answer."""
-    headers = {"X-Auth-Token": wiring.token(gateway)}
+    headers = {"X-Auth-Token": wiring.status_token(gateway)}
     return get_json(address or wiring.listen(f"images-{gateway}"), "/zonegw/v1/status", None, headers)
 
 

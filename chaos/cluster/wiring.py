@@ -13,6 +13,9 @@ balancer. Their addresses are in the group's log, the same for all that connect,
 
     group-raft-P   the Raft connections of the other peers to P
     group-api-P    the other peers forward writes to P and exchange image data with it
+
+A zone or observer can also be a remote site, behind a packet-level link (`chaos.cluster.wan`). The proxy stays in the
+core. Clients of the site, and the gateways of its group among themselves, don't cross the packet-level link.
 """
 
 from __future__ import annotations
@@ -26,9 +29,10 @@ from string import ascii_lowercase
 from typing import Any
 
 from chaos.cluster.links import Links
-from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.ports import HOST, Reservation, split
 from chaos.cluster.processes import ProcessError, run_module
 from chaos.cluster.state_file import write_private
+from chaos.cluster.wan.link import CORE_HOST, CORE_LAN_HOST, WanLink
 from raftreg import config as registry_config
 from raftreg.service.settings import to_toml
 from zonegw.config import gateway as gateway_config
@@ -73,6 +77,7 @@ class Wiring:
     group_rules: Mapping[str, Any] = field(default_factory=dict)
     stores: Sequence[Mapping[str, Any]] = ()
     image_settings: Mapping[str, Any] = field(default_factory=dict)
+    wan: Mapping[str, WanLink] = field(default_factory=dict)
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -92,8 +97,26 @@ class Wiring:
     def listen(self, name: str) -> str:
         """The address on which `raft-PEER`, `api-PEER`, `images-GATEWAY` or `interzone-GATEWAY` listens."""
         if name not in self._ports:
-            self._ports[name] = Reservation()
+            self._ports[name] = self._reserve(name)
         return self._ports[name].address
+
+    def _reserve(self, listener: str) -> Reservation:
+        kind, _, owner = listener.removeprefix("group-").partition("-")
+        link = self._wan_link_of(owner)
+        if link is None:
+            return Reservation(CORE_HOST if self.wan else HOST)
+        with link.namespace.entered():
+            return Reservation(link.host if kind == "interzone" else link.lan_host)
+
+    def _wan_link_of(self, name: str) -> WanLink | None:
+        """The packet-level link of a gateway, a peer of a group or an observer; None in the core."""
+        site = self.gateways.get(self.gateway_of(name), name)
+        return self.wan.get(site)
+
+    def launcher(self, name: str) -> list[str]:
+        """The prefix that makes a command run at the site of this process; empty in the core."""
+        link = self._wan_link_of(name)
+        return link.namespace.launcher if link else []
 
     def release(self) -> None:
         """Release all ports."""
@@ -144,6 +167,10 @@ class Wiring:
         """The token of an administrator in the gateway's zone."""
         return (self.gateway_dir(self.gateway_of(gateway)) / "admin-token").read_text(encoding="utf-8")
 
+    def status_token(self, gateway: str) -> str:
+        """A token that may read the gateway's status. At a remote site, only an administrator may."""
+        return self.admin_token(gateway) if self.wan else self.token(gateway)
+
     def _initialise(self) -> None:
         # Left by an interrupted `init`. No peer has run on it.
         shutil.rmtree(self.registry, ignore_errors=True)
@@ -166,7 +193,14 @@ class Wiring:
     def _dialled(self, links: Links | None) -> dict[str, str]:
         """The address to connect to, by name of the link: that of the proxy, or else of the listener."""
         upstreams = self.link_upstreams()
-        return upstreams if links is None else {name: links.create(name, to) for name, to in upstreams.items()}
+        if links is None:
+            return upstreams
+        return {name: links.create(name, to, self._proxy_host(name)) for name, to in upstreams.items()}
+
+    def _proxy_host(self, link: str) -> str:
+        if not self.wan:
+            return HOST
+        return CORE_LAN_HOST if link.startswith("group-") else CORE_HOST
 
     def link_upstreams(self) -> dict[str, str]:
         """The address of the listener, by name of the link."""
@@ -245,6 +279,7 @@ class Wiring:
         path, in_group = self.gateway_dir(name), name != gateway
         path.mkdir(exist_ok=True)
         tls = _tls(self.registry / "gateways" / gateway / "tls")
+        balancer_host, _ = split(self.listen(f"images-{gateway}"))
         text = gateway_config.render(
             zone=self.gateways[gateway],
             gateway=gateway,
@@ -256,7 +291,7 @@ class Wiring:
             advertise=f"https://{dialled[f'interzone-{gateway}']}",
             tls={file: str(getattr(tls, file).resolve()) for file in ("ca", "cert", "key")},
             limits=dict(self.gateway_limits),
-            trusted_proxies=[HOST] if in_group else None,
+            trusted_proxies=[balancer_host] if in_group else None,
             group=self._group_table(name) if in_group else None,
         )
         text = text.replace("[images]\n", f"[images]\n{to_toml(self.image_settings)}")

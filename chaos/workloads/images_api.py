@@ -57,6 +57,7 @@ class ImagesApi:
     def __init__(self, zone: Zone, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
         self.url = zone.url
         self._token, self._timeout_s = zone.token, timeout_s
+        self._status_token = zone.status_token or zone.token
         self._http: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -130,9 +131,9 @@ class ImagesApi:
             raise TimeoutError
         return None if answer.status == 404 else dict(answer.document())
 
-    async def document(self, path: str) -> dict[str, Any]:
+    async def document(self, path: str, **options: Any) -> dict[str, Any]:
         """GET a JSON document. Raises ImagesApiError."""
-        document: dict[str, Any] = (await self.expect(200, "GET", path)).document()
+        document: dict[str, Any] = (await self.expect(200, "GET", path, **options)).document()
         return document
 
     async def images(self) -> list[Image]:
@@ -147,7 +148,7 @@ class ImagesApi:
 
     async def status(self) -> dict[str, Any]:
         """The gateway's status document. Raises ImagesApiError."""
-        return await self.document("/zonegw/v1/status")
+        return await self.document("/zonegw/v1/status", headers={"X-Auth-Token": self._status_token})
 
     async def download(self, uuid: str) -> tuple[str, int]:
         """SHA-512 and size of an image's data. Raises ImagesApiError."""

@@ -39,6 +39,7 @@ PROGRAMS = {
     "rabbitmq": ("epmd", "erl"),
     "small disks": ("mkfs.ext4", "mount", "umount"),
     "toxiproxy": ("toxiproxy-server",),
+    "wan": ("ip", "nsenter"),
     "root": (),
     "openstack": (),
     "glance": (),
@@ -60,7 +61,7 @@ FILES = {
 }
 # A link of such a name to an empty file hides the library from a child.
 LIBRARIES = {"ceph": LIBRBD}
-AS_ROOT = {"nova", "root", "small disks"}
+AS_ROOT = {"nova", "root", "small disks", "wan"}
 NO_ROOT = "root on Linux is needed"
 
 _NAME = re.compile(r"\w[\w .+-]*")

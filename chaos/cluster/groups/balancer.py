@@ -44,6 +44,7 @@ class Balancer:
             [program, "-db", "-f", str(CONFIGURATION)] if program else python_command(f"{__package__}.tcp_balancer"),
             log=wiring.base / "logs" / f"{gateway}-balancer.log",
             env=environment.clean(os.environ) | addresses | ({} if can_drop_rights() else {"KEEP_USER": "1"}),
+            launcher=wiring.launcher(gateway),
         )
 
     def serving(self) -> list[str]:

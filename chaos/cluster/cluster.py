@@ -165,8 +165,8 @@ class Cluster:
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Start the gateways for the first time, found the groups, and wait until all are ready."""
-        if self.groups and not wait_until(self._raise_level, timeout_s):
-            raise ClusterError(f"`raftreg level raise`, which groups need, was refused for {timeout_s:.0f} s")
+        if self.groups or self.wan:
+            self.raise_level(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
             group.found(self.dialled())
@@ -186,6 +186,11 @@ class Cluster:
         self._add(CONSOLE, python_command("raftreg.cli.main", "console", *options), self.base)
         self.start_process(CONSOLE)
         self.wait_ready([CONSOLE], timeout_s)
+
+    def raise_level(self, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Put the highest feature level in force. Raises ClusterError."""
+        if not wait_until(self._raise_level, timeout_s):
+            raise ClusterError(f"`raftreg level raise` was refused for {timeout_s:.0f} s")
 
     def _raise_level(self) -> bool:
         """It is refused until the leader is connected with all voters."""
@@ -302,6 +307,12 @@ class Cluster:
         if not wait_until(leads, timeout_s):
             raise ClusterError(f"no peer became leader in {timeout_s:.0f} s; see the logs in {self.base / 'logs'}")
         return found[0]
+
+    def head(self) -> tuple[int, int]:
+        """Epoch and newest revision, from the leader. Raises ClusterError."""
+        while (status := self.ask_peer(self.wait_leader())) is None:
+            pass
+        return status["epoch"], status["revision"]
 
     # -- links ----------------------------------------------------------------------------------------------------
 

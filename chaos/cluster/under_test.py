@@ -122,12 +122,6 @@ class ClusterUnderTest(Cluster):
             return self.gateway_status(name) is not None
         return self.ask_peer(name) is not None
 
-    def head(self) -> tuple[int, int]:
-        """Epoch and newest revision, from the leader. Raises ClusterError."""
-        while (status := self.ask_peer(self.wait_leader())) is None:
-            pass
-        return status["epoch"], status["revision"]
-
     def pause(self, name: str) -> None:
         """SIGSTOP: the process stands still, and its connections stay open."""
         self.processes[name].send(signal.SIGSTOP)

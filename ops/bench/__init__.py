@@ -18,4 +18,5 @@ glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp
 distance     latency and throughput with delay between the peers
+wan          drain, first copy and prefetch on packet-level links
 """

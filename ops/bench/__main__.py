@@ -1,6 +1,6 @@
 """`make bench`: measure against an earlier release, etcd and Glance, and hold the figures against targets.
 
-    make bench                     everything, in half an hour; QUICK=1: in five minutes, with one short turn each
+    make bench                     everything, in 40 minutes; QUICK=1: in five minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline e3e4e28"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
@@ -10,6 +10,8 @@
     make bench ARGS="dedup --work night --disk-mib 10240"
     make bench ARGS=state          the bytes of a live and of a deleted image at a peer
     make bench ARGS=distance       latency and throughput with delay between the peers
+    make bench ARGS=wan            drain, first copy and prefetch on four slow links, beside plain TCP; needs root
+    make bench ARGS="wan --link dsl --work drain"
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
 expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL
@@ -29,7 +31,8 @@ from collections.abc import Sequence
 from functools import partial
 
 from chaos.checkout import commit
-from ops.bench import baseline, data, etcd, glance, parts, report, targets
+from chaos.cluster.wan.profiles import PROFILES
+from ops.bench import baseline, data, etcd, glance, parts, report, targets, wan
 from ops.bench.dedup import run as dedup
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
@@ -60,6 +63,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     works = [*dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)), *dedup.WORKS]
+    works += wan.WORKS
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
@@ -69,6 +73,7 @@ def _parser() -> argparse.ArgumentParser:
         help="the earlier release (default %(default)s); against another, each target is to be no slower",
     )  # fmt: skip
     parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
+    parser.add_argument("--link", action="append", choices=PROFILES, help="in wan: only this link; can be repeated")
     parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
     parser.add_argument(
         "--steady", type=_positive, default=0.0, metavar="SECONDS",
@@ -99,7 +104,7 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     if options.write:
         try:
-            for mark in (report.BEGIN, report.BEGIN_BACKUPS):
+            for mark in (report.BEGIN, report.BEGIN_BACKUPS, report.BEGIN_WAN):
                 report.around_generated(report.RESULTS, mark)
         except (OSError, ValueError) as error:
             parser.error(str(error))
@@ -112,6 +117,9 @@ def main(arguments: Sequence[str]) -> int:
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
         state_images=options.images or plan.state_images, baseline=options.baseline,
     )  # fmt: skip
+    if options.link:
+        links = tuple(dict.fromkeys(options.link))
+        plan = dataclasses.replace(plan, wan_size=dataclasses.replace(plan.wan_size, links=links))
     command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"
     print(run, flush=True)

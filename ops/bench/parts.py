@@ -33,6 +33,7 @@ from ops.bench import (
     load,
     registry,
     targets,
+    wan,
     wrk,
 )
 from ops.bench.dedup import run as dedup
@@ -55,7 +56,7 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. `works` restricts the turns, and the part `dedup`, by name.
+    """The size of a run. `works` restricts the turns, and the parts `dedup` and `wan`, by name.
 
     Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
     """
@@ -74,6 +75,7 @@ class Plan:
     has_rivals: bool = True
     works: tuple[str, ...] = ()
     series: dedup.Size = field(default_factory=dedup.Size)
+    wan_size: wan.Size = field(default_factory=wan.Size)
     baseline: str = targets.BASELINE_COMMIT
 
     def to_baseline(self, ratio_min: float | None) -> dict[str, float | None]:
@@ -93,6 +95,7 @@ QUICK = Plan(
     state_images=10_000,
     round_trips_ms=(20,),
     series=dedup.QUICK,
+    wan_size=wan.QUICK,
 )
 
 
@@ -244,6 +247,10 @@ async def distant_peers(plan: Plan, _figures: Figures) -> None:
     print(f"  a create adds {rounded(create_bytes)} bytes to the log", flush=True)
 
 
+async def slow_links(plan: Plan, figures: Figures) -> None:
+    await wan.measure(figures, plan.wan_size, plan.works)
+
+
 async def slow_disk(plan: Plan, figures: Figures) -> None:
     """Read images at a gateway while others are created there, and each of its syncs is delayed."""
     what = f"longest GET while each sync takes {targets.SLOW_SYNC_MS} ms, ms"
@@ -304,6 +311,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "drain": drain_after_outage,
     "state": state,
     "distance": distant_peers,
+    "wan": slow_links,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,

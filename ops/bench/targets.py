@@ -50,6 +50,9 @@ GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
 LEADER_CORES_MAX = 0.2
 FAILOVER_S_MAX = 0.3
 WITHOUT_ELECTION_S_MIN = 3600.0
+WAN_AFTER_BASELINE_S_MAX = 10.0
+WAN_BYTES_TO_UNCOMPRESSED_MAX = 0.4
+WAN_PREFETCH_TO_BASELINE_MIN = 0.8
 
 
 def rounded(value: float) -> str:
@@ -132,6 +135,50 @@ class Cost:
     is_minimum: bool = False
 
 
+@dataclass(frozen=True)
+class WanTransfer:
+    """One work on a packet-level link, beside plain TCP with its uncompressed bytes. `took_s` is None after a stall."""
+
+    work: str
+    link: str
+    uncompressed_bytes: int
+    baseline_s: float
+    took_s: float | None
+    forward_bytes: int
+    """IP bytes in the direction of the data."""
+    reverse_bytes: int
+    online: float | None = None
+    """Only for a prefetch: the share of the samples in which the zone was online."""
+
+    def __str__(self) -> str:
+        took = "stalled" if self.took_s is None else f"{self.took_s:.1f} s"
+        return (
+            f"{self.title}: {took}, plain TCP {self.baseline_s:.1f} s; {self.uncompressed_bytes:,} bytes uncompressed, "
+            f"{self.forward_bytes:,} on the link, {self.reverse_bytes:,} back"
+        )
+
+    @property
+    def title(self) -> str:
+        return f"{self.work} on {self.link}"
+
+    @property
+    def bytes_ratio(self) -> float | None:
+        return None if self.took_s is None else self.forward_bytes / self.uncompressed_bytes
+
+    @property
+    def targets(self) -> list[Target]:
+        if self.online is None:
+            return [
+                Target(f"{self.title}, s", self.took_s, self.baseline_s + WAN_AFTER_BASELINE_S_MAX, False),
+                Target(f"{self.title}: bytes ÷ uncompressed", self.bytes_ratio, WAN_BYTES_TO_UNCOMPRESSED_MAX, False),
+            ]
+        throughput = None if self.took_s is None else self.baseline_s / self.took_s
+        return [
+            Target(f"{self.title}: throughput ÷ plain TCP", throughput, WAN_PREFETCH_TO_BASELINE_MIN, True),
+            Target(f"{self.title}: share of the time online", self.online, 1, True),
+        ]
+
+
 @dataclass
 class Figures:
     """What a run has found. `versions` and `missing` are by system; the latter has the reasons."""
@@ -141,6 +188,7 @@ class Figures:
     comparisons: list[Comparison] = field(default_factory=list)
     targets: list[Target] = field(default_factory=list)
     costs: list[Cost] = field(default_factory=list)
+    wan: list[WanTransfer] = field(default_factory=list)
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -174,12 +222,13 @@ class Figures:
     def all_targets(self) -> list[Target]:
         """With those of the costs, and that for elections: one misses it, but only an hour without any reaches it."""
         costs = [Target(one.what, one.ratio, one.limit, one.is_minimum) for one in self.costs if one.limit is not None]
+        wan = [target for transfer in self.wan for target in transfer.targets]
         if not self.load_s:
-            return [*self.targets, *costs]
+            return [*self.targets, *costs, *wan]
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN
         note = f"{self.elections} in {self.load_s:.0f} s of load"
         elections = Target("unplanned elections in an hour", self.elections if is_decided else None, 0, False, note)
-        return [*self.targets, *costs, elections]
+        return [*self.targets, *costs, *wan, elections]
 
     def verdict(self) -> str:
         """One line. It ends with PASS only if there was no error, and every target was measured and reached."""

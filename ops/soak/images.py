@@ -72,11 +72,11 @@ async def load(registry: Client, count: int) -> float:
     """Create `count` images; returns the seconds."""
     started = time.monotonic()
     batches = ([*map(image, range(first, min(first + BATCH, count)))] for first in range(0, count, BATCH))
-    await drive([lambda batch: _send(registry, batch)] * BATCHES_AT_ONCE, batches)
+    await drive([lambda batch: send(registry, batch)] * BATCHES_AT_ONCE, batches)
     return time.monotonic() - started
 
 
-async def _send(registry: Client, images: Sequence[dict[str, Any]]) -> None:
+async def send(registry: Client, images: Sequence[dict[str, Any]]) -> None:
     """Send a batch, again if its outcome is unknown: existing UUIDs are refused."""
     operations = [{"op": "create_image", **fields} for fields in images]
     while True:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -19,14 +20,25 @@ _STATUS_MAX_S = 120.0
 
 
 @contextlib.asynccontextmanager
-async def running(*, gateways_run: bool = True, **options: Any) -> AsyncIterator[Cluster]:
+async def running(
+    *, gateways_run: bool = True, keep_logs_in: Path | None = None, **options: Any
+) -> AsyncIterator[Cluster]:
     """Three registry peers at default timing, durable and with mutual TLS, and the gateways that `gateways` names.
 
     Without `gateways_run` the gateways' files are written, but the caller starts the gateways.
+    `keep_logs_in` is a directory that is replaced by the logs, which are otherwise deleted with the cluster.
     """
     with tempfile.TemporaryDirectory(prefix="soak-") as base:
+        if keep_logs_in is not None:
+            _redirect_logs(Path(base), keep_logs_in)
         async with started(Cluster(Path(base), **{"gateways": {}, **options}), gateways_run=gateways_run) as cluster:
             yield cluster
+
+
+def _redirect_logs(base: Path, directory: Path) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    (base / "logs").symlink_to(directory)
 
 
 async def status_of(api: ImagesApi) -> dict[str, Any]:

@@ -5,4 +5,5 @@ namespaces  network namespaces, and what they need
 link        a site's namespace, and its link to the core
 relay       the process that delays and drops the packets of one link
 transfer    a plain TCP transfer over a link
+zone        partitions a zone on such a link, and watches it catch up
 """

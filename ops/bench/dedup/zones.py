@@ -169,7 +169,11 @@ async def run_in(
     zones with one store.
     """
     groups = dict.fromkeys(zones, gateways) if gateways > 1 else None
-    options = {"gateways": {f"{zone}-1": zone for zone in zones}, "groups": groups, "gateway_limits": _NO_SEARCHES}
+    options: dict[str, Any] = {
+        "gateways": {f"{zone}-1": zone for zone in zones},
+        "groups": groups,
+        "gateway_limits": _NO_SEARCHES,
+    }
     async with (
         peers.running(peers=("a",), gateways_run=False, **options) as cluster,
         contextlib.AsyncExitStack() as stack,

@@ -208,9 +208,9 @@ class Limits(ListenerLimits):
 
     # HTTP API. A waiting request takes a few KiB.
     body_bytes_max: Count = 1 * MIB
-    """Size of a request body, which holds one full batch."""
+    """Size of a request body, also after decompression. It holds one full batch."""
     body_max_s: Amount = 30.0
-    """Longest time to receive a request body."""
+    """How long a request body may pause, or lag behind `transfer_bytes_per_s_min`."""
     bodies_max_bytes: Count = 256 * MIB
     """Memory for request bodies. One client gets at most half."""
     connections_max: Count = 16_384
@@ -263,7 +263,8 @@ class Limits(ListenerLimits):
     feed_buffer_max_bytes: Count = 1 * MIB
     """Bytes that wait in a consumer's socket."""
     feed_stall_max_s: Amount = 10.0
-    """How long a consumer's socket may stay full before the connection is closed."""
+    """How long a consumer with a full socket may read less than `transfer_bytes_per_s_min` before its connection is
+    closed. A long round trip extends it, up to a minute."""
     feed_chunk_rows: Count = 200
     """Changes sent at once to a consumer that catches up."""
     feed_chunk_bytes: Count = 256 * KIB

@@ -346,6 +346,7 @@ _BY_CODE: dict[str, type[RegistryError]] = {kind.code: kind for kind in _tree(Re
 _BY_CODE.update(
     bad_json=BadRequest,
     image_mismatch=BadRequest,
+    predecessor_refused=Conflict,
     session_unknown=NotFound,
     zone_not_found=NotFound,
     metadef_not_found=NotFound,

@@ -249,7 +249,9 @@ async def _keep_certificate(peer: Peer) -> None:
     """An observer asks the voters for renewals. A voter signs its own, with the addresses that it has now."""
 
     async def ask() -> bytes:
-        async with Client(peer.addresses.api(), ssl=peer.holder.api_client_context(observers=False)) as voters:
+        async with Client(
+            peer.addresses.api(), ssl=peer.holder.api_client_context(observers=False), adaptive=True
+        ) as voters:
             return await voters.renewed_certificate()
 
     def hosts() -> list[str]:

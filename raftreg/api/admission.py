@@ -11,6 +11,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg import errors
+from raftreg.api.compressed import compress_response, wants_compression
 from raftreg.api.console import refuse_other_sites
 from raftreg.api.context import PATIENCE, Context
 from raftreg.api.forward import Forwarder
@@ -47,17 +48,17 @@ class RegistryAdmission(Admission):
         context.served += 1
         if not self._running.take_if_free(owner := connections.owner(protocol)):
             refusal = errors.TooManyRequests("too many requests of this client at once (limits.requests_max)")
-            return self._ending(_failure(context, request, refusal))
+            return self._finish(request, _failure(context, request, refusal))
         context.running += 1
         try:
             context.admit(request, route.name)
             refuse_other_sites(request, context.config)
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
-            return self._ending(await (handler(request) if is_read else self._at_the_leader(request, handler)))
+            return self._finish(request, await (handler(request) if is_read else self._at_the_leader(request, handler)))
         except ConnectionError:
             raise  # the client has disconnected
         except Exception as error:
-            return self._ending(_failure(context, request, _own_error(context, request, error)))
+            return self._finish(request, _failure(context, request, _own_error(context, request, error)))
         finally:
             self._running.give_back(owner)
             context.running -= 1
@@ -67,9 +68,13 @@ class RegistryAdmission(Admission):
         refusal = errors.TooManyRequests("too many answers that were not read (limits.answers_max_bytes)")
         return _failure(self._context, request, refusal)
 
-    def _ending(self, response: web.StreamResponse) -> web.StreamResponse:
-        if self._context.stopping and not response.prepared:
+    def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+        if response.prepared:
+            return response
+        if self._context.stopping:
             response.force_close()
+        if wants_compression(request):
+            compress_response(response)
         return response
 
     async def _at_the_leader(self, request: web.Request, handler: Handler) -> web.StreamResponse:

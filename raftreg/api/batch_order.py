@@ -7,8 +7,8 @@ import asyncio
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
-# Time for a new connection or a lost packet, and well below a gateway's timeout.
-WAIT_MAX_S = 1.0
+# On a lossy link, one connection can lag far behind the others.
+WAIT_MAX_S = 30.0
 
 
 class BatchOrder:
@@ -21,8 +21,8 @@ class BatchOrder:
         """To be set when the batch that ends with operation `last` is proposed. Keep it until that has its results."""
         return self._proposed.setdefault((session, last), asyncio.Event())
 
-    async def wait_for(self, session: str, last: int) -> None:
-        """Wait until that batch is proposed, for at most WAIT_MAX_S."""
+    async def wait_for(self, session: str, last: int, deadline_s: float) -> None:
+        """Wait until that batch is proposed, for at most WAIT_MAX_S and half of the caller's deadline."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_MAX_S):
+            async with asyncio.timeout(min(WAIT_MAX_S, deadline_s / 2)):
                 await self.proposed(session, last).wait()

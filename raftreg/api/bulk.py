@@ -64,10 +64,11 @@ class Bulk(Handlers):
             raise errors.Conflict(f"a selection needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
         as_msgpack, rows, size = wants_msgpack(request), [], 0
         rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
+        rows_max = _rows_max(request, PAGE_IMAGES_MAX)
         for place, key in _keys(view, parts):
             rows.append(wire.encode(read_image(view, COMPACT.number(key)), as_msgpack=as_msgpack))
             size += len(rows[-1])
-            if len(rows) == PAGE_IMAGES_MAX or size >= context.limits.page_bytes_max:
+            if len(rows) == rows_max or size >= context.limits.page_bytes_max:
                 rest |= {"done": place, "after": key.hex()}
                 break
         return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
@@ -83,8 +84,9 @@ class Bulk(Handlers):
         rows: list[msgspec.Raw] = []
         unchanged: list[int] = []
         size = 0
-        while after is not None and len(rows) + len(unchanged) < BATCH_IMAGES_MAX and size < _BATCH_BYTES:
-            images, after = queries.state_chunk(context.reads.view(), after, _STEP_IMAGES)
+        rows_max = _rows_max(request, BATCH_IMAGES_MAX)
+        while after is not None and len(rows) + len(unchanged) < rows_max and size < _BATCH_BYTES:
+            images, after = queries.state_chunk(context.reads.view(), after, min(_STEP_IMAGES, rows_max))
             for image in images:
                 if image["revision"] > since:
                     rows.append(msgspec.Raw(row := msgspec.msgpack.encode(image)))
@@ -95,6 +97,11 @@ class Bulk(Handlers):
         await context.view(request)  # refuses a zone that was retired meanwhile
         packed = await asyncio.to_thread(zstandard.compress, msgspec.msgpack.encode(rows), 1)
         return context.answer(request, {"images": packed, "unchanged": unchanged, "next": after, "start": start})
+
+
+def _rows_max(request: web.Request, most: int) -> int:
+    """Return the page size that suits the caller's link. It is a header, which earlier releases ignore."""
+    return min(number_parameter(request.headers, wire.HEADER_PAGE_ROWS) or most, most)
 
 
 def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:

@@ -16,6 +16,7 @@ from itertools import groupby
 from typing import Any, Protocol
 
 from raftreg import errors
+from raftreg.api.compressed import compress_messages
 from raftreg.config import Limits
 from raftreg.listeners.shares import Shares
 from raftreg.protocol import wire
@@ -189,9 +190,17 @@ class Feed:
             )
 
     async def follow(
-        self, after: Cursor, write: Write, *, caller: str, as_msgpack: bool, heartbeat_s: float,
-        wanted: FeedFilter = ALL, own: str | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        after: Cursor,
+        write: Write,
+        *,
+        caller: str,
+        as_msgpack: bool,
+        heartbeat_s: float,
+        wanted: FeedFilter = ALL,
+        own: str | None = None,
+        compresses: bool = False,
+    ) -> None:
         """Write changes and heartbeats until `close`. `write` waits while the consumer's buffer is full.
 
         When an image leaves the filter, the message is {"type": "gone", "cursor", "number", "uuid", "version"}. When
@@ -207,7 +216,7 @@ class Feed:
         if self._ticker is None:
             self._tick()
         try:
-            await consumer.run(write, heartbeat_s)
+            await consumer.run(write, heartbeat_s, compresses=compresses)
         except errors.Gone as gone:
             await write(_encode({"type": "error", **gone.to_wire()}, as_msgpack))
         finally:
@@ -321,12 +330,14 @@ class _Consumer:
         self._feed, self._revision, self._as_msgpack, self._wanted = feed, revision, as_msgpack, wanted
         self.wakeup, self.heartbeat_due = asyncio.Event(), 0.0
 
-    async def run(self, write: Write, heartbeat_s: float) -> None:
+    async def run(self, write: Write, heartbeat_s: float, *, compresses: bool) -> None:
         """Send changes, then wait for more. Heartbeats are sent at least every `heartbeat_s`."""
         feed, as_msgpack, behind = self._feed, self._as_msgpack, True
         while not feed.closing:
             self.wakeup.clear()
             data, self._revision = feed.chunk(self._revision, as_msgpack=as_msgpack, wanted=self._wanted, own=self._own)
+            if compresses:
+                data = compress_messages(data)
             caught_up = self._revision >= feed.newest
             now = time.monotonic()
             # A heartbeat that is due soon is sent with the changes: that saves a write.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import time
@@ -15,6 +14,7 @@ from msgspec import Meta
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
+from raftreg.api.compressed import wants_compression
 from raftreg.api.context import (
     Handlers,
     fill_page,
@@ -23,12 +23,15 @@ from raftreg.api.context import (
     refuse_unknown,
     wants_msgpack,
 )
+from raftreg.config import Limits
 from raftreg.listeners import transports
+from raftreg.listeners.pace import outgoing
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
 from raftreg.state.schema import ChangesCompacted, Image
 from raftreg.state.tables import read_head
+from raftreg.wan.paths import extend_for_connection
 
 logger = logging.getLogger(__name__)
 
@@ -107,10 +110,17 @@ class Changes(Handlers):
         response = web.StreamResponse(headers=context.headers())
         response.content_type = wire.MSGPACK if as_msgpack else wire.NDJSON
         await response.prepare(request)
-        write = _Writer(request, response, limits.feed_buffer_max_bytes, limits.feed_stall_max_s)
+        write = _Writer(request, response, limits)
         try:
             await context.feed.follow(
-                cursor, write, caller=caller, as_msgpack=as_msgpack, heartbeat_s=heartbeat_s, wanted=wanted, own=own
+                cursor,
+                write,
+                caller=caller,
+                as_msgpack=as_msgpack,
+                heartbeat_s=heartbeat_s,
+                wanted=wanted,
+                own=own,
+                compresses=as_msgpack and wants_compression(request),
             )
         except TimeoutError:
             context.metrics.feed_cut_off.inc()
@@ -189,17 +199,17 @@ class Changes(Handlers):
 
 
 class _Writer:
-    """Writes to one consumer. It waits up to `stall_max_s` while more than `buffer_max_bytes` are in its socket."""
+    """Writes to one consumer. While its socket is full, a write waits for as long as the consumer keeps reading."""
 
-    def __init__(
-        self, request: web.Request, response: web.StreamResponse, buffer_max_bytes: int, stall_max_s: float
-    ) -> None:
+    def __init__(self, request: web.Request, response: web.StreamResponse, limits: Limits) -> None:
         transport = request.transport
         if transport is None:
             raise ConnectionResetError("the consumer has disconnected")
-        low = buffer_max_bytes // 4
-        transport.set_write_buffer_limits(high=buffer_max_bytes, low=low)
-        self._transport, self._response, self._stall_max_s = transport, response, stall_max_s
+        low = limits.feed_buffer_max_bytes // 4
+        transport.set_write_buffer_limits(high=limits.feed_buffer_max_bytes, low=low)
+        self._transport = transport
+        self._response = response
+        self._limits = limits
         self._never_waits_bytes = low - _FRAMING_BYTES
 
     async def __call__(self, data: bytes) -> None:
@@ -209,8 +219,9 @@ class _Writer:
         if self._transport.get_write_buffer_size() + len(data) <= self._never_waits_bytes:
             await self._response.write(data)  # a timer would cost as much as the write
             return
+        stall_max_s = extend_for_connection(self._limits.feed_stall_max_s, self._transport)
         try:
-            async with asyncio.timeout(self._stall_max_s):
+            async with outgoing(self._transport, stall_max_s, self._limits.transfer_bytes_per_s_min):
                 await self._response.write(data)
         except TimeoutError:
             transports.abort(self._transport)

@@ -83,7 +83,7 @@ class Console:
         if self._overview is None:
             if not (peers := self._context.addresses.api()):
                 raise errors.Unavailable("this peer knows no address of a peer's API: set api_peers")
-            self._overview = Overview(Client(peers, ssl=self._tls))
+            self._overview = Overview(Client(peers, ssl=self._tls, adaptive=True))
         return self._context.answer(request, await self._overview.document())
 
     async def activity(self, request: web.Request) -> web.Response:

@@ -16,7 +16,7 @@ from typing import Any, Literal, Protocol, TypeVar
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import bodies, rights
+from raftreg.api import bodies, compressed, rights
 from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
 from raftreg.config import Limits, PeerConfig
@@ -25,7 +25,7 @@ from raftreg.credentials.certificates import Subject
 from raftreg.credentials.handshake import Checked
 from raftreg.credentials.holder import Holder
 from raftreg.links.addresses import Addresses
-from raftreg.listeners import transports
+from raftreg.listeners import pace, transports
 from raftreg.listeners.decoding import Decoding, arrived
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
@@ -113,6 +113,7 @@ class Caller:
 CALLER = web.RequestKey("caller", Caller)
 # Whose body it is, and how many bytes of memory it takes.
 _ROOM = web.RequestKey("room", tuple[str, int])
+_BODY = web.RequestKey("body", bytes)
 
 
 @dataclass
@@ -272,34 +273,48 @@ class Context:
 
         Raises BadRequest. A body above the limit is answered with TooLarge.
         """
-        if optional and not request.can_read_body:
-            return bodies.checked({}, kind)
-        if request.headers.get("Content-Encoding", "identity") != "identity":
-            raise errors.BadRequest("send the body without Content-Encoding")
+        data = await self.read_body(request)
+        if not data:
+            if optional:
+                return bodies.checked({}, kind)
+            raise errors.BadRequest("the body is empty; send a map in JSON or msgpack")
         content_type = request.headers.get("Content-Type", wire.JSON)
 
         def decode(data: bytes) -> AnyBody:
             return bodies.checked(wire.decode(data, content_type), kind)
 
-        caller = self.caller(request).subject.key
-        self._take_room(request, caller)
-        data = arrived(request) or await self._arriving(request)
-        if not data:
-            raise errors.BadRequest("the body is empty; send a map in JSON or msgpack")
-        return await self.decoding.decoded(caller, data, decode)
+        return await self.decoding.decoded(self.caller(request).subject.key, data, decode)
 
-    async def _arriving(self, request: web.Request) -> bytes:
+    async def read_body(self, request: web.Request) -> bytes:
+        """Return the uncompressed body. It is kept, since the request may be forwarded, or handled again."""
+        data: bytes | None = request._state.get(_BODY)
+        if data is not None:
+            return data
+        if not request.body_exists:
+            return b""
+        max_bytes = self.limits.body_bytes_max
+        is_compressed = compressed.is_compressed(request)
+        self._take_room(request, min(request.content_length or max_bytes, max_bytes))
+        data = arrived(request) or await self._receive(request)
+        if is_compressed:
+            self._take_room(request, max_bytes)
+            data = compressed.unpack_body(data, max_bytes)
+            self._take_room(request, len(data))
+        request._state[_BODY] = data
+        return data
+
+    async def _receive(self, request: web.Request) -> bytes:
         try:
-            async with asyncio.timeout(self.limits.body_max_s):
-                return await request.read()
+            return await pace.read_body(request, self.limits.body_max_s, self.limits.transfer_bytes_per_s_min)
         except TimeoutError:
-            raise errors.BadRequest("the body took too long to arrive (limits.body_max_s)") from None
+            raise errors.BadRequest(
+                f"{wire.BODY_TIMEOUT} (limits.body_max_s, limits.transfer_bytes_per_s_min); send it again"
+            ) from None
 
-    def _take_room(self, request: web.Request, caller: str) -> None:
-        """Count the memory for a body until `free_room`. Raises TooManyRequests."""
-        if _ROOM in request._state:  # it is handled again, with another leader
-            return
-        size = min(request.content_length or self.limits.body_bytes_max, self.limits.body_bytes_max)
+    def _take_room(self, request: web.Request, size: int) -> None:
+        """Set the memory that counts for the request's body until `free_room`. Raises TooManyRequests."""
+        self.free_room(request)
+        caller = self.caller(request).subject.key
         if not self._bodies.free_for(caller, size):
             raise errors.TooManyRequests("too many large requests of this client at once (limits.bodies_max_bytes)")
         self._bodies.take(caller, size)

@@ -128,7 +128,7 @@ class Forwarder:
     async def _forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
         leader, url = not_leader.leader or "", self._url(request, not_leader)
         deadline_s = self._context.deadline_s(request)
-        body = await request.read()
+        body = await self._context.read_body(request)
         note(request, forwarded_to=leader)
         try:
             async with asyncio.timeout(deadline_s + self._context.limits.forward_grace_s) as patience:

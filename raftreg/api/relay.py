@@ -112,7 +112,7 @@ class Relay:
             raise errors.Unavailable(f"api.peers has no address of {leader}")
         patience_s = self._lease_s / 2
         if self._client is None:
-            self._client = Requests([url], ssl=self._tls, connect_s=patience_s)
+            self._client = Requests([url], ssl=self._tls, connect_s=patience_s, adaptive=True)
         headers = {**self._client.headers, "Content-Type": wire.MSGPACK, wire.HEADER_HOP: "1"}
         attempt = Attempt("POST", PATH, None, msgspec.msgpack.encode(Summary(heartbeats=beats)), headers)
         try:

@@ -233,7 +233,9 @@ class Zones:
             if 0 < first < kept.start:
                 raise errors.SessionDiverged(f"the session is far beyond operation {first}: this request was delayed")
             if body.operations[0].ahead and first > kept.stop and context.leadership.leader == context.peer_name:
-                await self._order.wait_for(session, first - 1)
+                await self._order.wait_for(session, first - 1, context.deadline_s(request))
+                if request.transport is None:
+                    raise ConnectionResetError("the gateway has abandoned the batch")
         is_proposed = self._order.proposed(session, body.operations[-1].sequence)
         is_proposed.set()
         return context.answer(request, {"results": await context.propose_all(request, proposed)})

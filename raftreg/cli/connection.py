@@ -164,7 +164,7 @@ def config_path(arguments: argparse.Namespace) -> Path:
 
 def client(arguments: argparse.Namespace) -> Client:
     """Return a client for --endpoint and --tls. The configuration has their defaults. Raises ConfigError."""
-    return Client.from_config(_named_config(arguments), endpoints=arguments.endpoint, tls=arguments.tls)
+    return Client.from_config(_named_config(arguments), endpoints=arguments.endpoint, tls=arguments.tls, adaptive=True)
 
 
 def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[Answer]]) -> Answer:

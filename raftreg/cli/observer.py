@@ -73,7 +73,7 @@ def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, s
 
     async def ask() -> dict[str, dict[str, str]]:
         learnt, tls = directory / LEARNT, certificates.api_client_context(files) if files else None
-        async with Client(known.api_peers, ssl=tls, learnt=learnt, deadline_s=_ASK_S) as registry:
+        async with Client(known.api_peers, ssl=tls, learnt=learnt, deadline_s=_ASK_S, adaptive=True) as registry:
             voters = {name: voter for name, voter in (await registry.voters()).items() if voter["votes"]}
             found = {name: {"raft": voter["raft"], "api": voter["api"]} for name, voter in voters.items()}
             for name in found.keys() & known.raft_peers.keys() - registry.moved:

@@ -76,7 +76,7 @@ async def _of_cloud(registry: Client) -> tuple[dict[str, Any], Away | None]:
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return answers, None
     try:
-        async with asyncio.timeout(_ZONES_WAIT_S):
+        async with asyncio.timeout(registry.paths.extend_deadline(_ZONES_WAIT_S)):
             return answers, away_of(await registry.zones(consistency="stale"))
     except (errors.RegistryError, TimeoutError):
         return answers, None

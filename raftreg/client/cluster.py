@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
 
@@ -17,6 +18,10 @@ from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.schema import (
     CertificatesRevoked,
 )
+
+# A stolen peer that responds slowly delays the lists of the others for this long. The longest list takes nearly as long
+# on the slowest link.
+_REVOCATIONS_MAX_S = 30.0
 
 
 class ClusterRequests(Requests):
@@ -131,6 +136,8 @@ class ClusterRequests(Requests):
         async def ask(url: str) -> None:
             stale = [("consistency", "stale")]
             attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
+            if self._is_adaptive:
+                attempt.deadline = time.monotonic() + max(deadline_s, _REVOCATIONS_MAX_S)
             answer = await self.once(attempt, Endpoint(url), deadline_s)
             lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))
             if url in self._configured and float(attempt.answered[wire.HEADER_STALENESS]) <= deadline_s:

@@ -61,6 +61,7 @@ class Endpoint:
     is_observer: bool = False
     relays_at: float = 0.0
     rank: int = field(default_factory=lambda: secrets.randbits(32))
+    accepts_compressed: bool = False
 
 
 class Endpoints:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import time
-from collections.abc import AsyncGenerator
-from typing import NotRequired, TypedDict, cast
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from typing import Any, NotRequired, TypedDict, cast
 
 import aiohttp
 import msgpack
 
 from raftreg import errors
+from raftreg.client.bodies import read_body, unpack
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import RETRY_MAX_S, RETRY_MIN_S, Document, Requests, error_of, query_of
 from raftreg.protocol import cloud_size, wire
@@ -19,9 +21,13 @@ from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.feed_messages import FeedMessage
 from raftreg.service.backoff import Backoff
 from raftreg.state.schema import Image
+from raftreg.wan import compression
+from raftreg.wan.batch_size import BatchSize
+from raftreg.wan.connector import RequestTimeout, address_of
 
 FEED_SILENCE_S = 3.0
-"""Without a message for this long, the client changes to another peer. Heartbeats come every second or faster."""
+"""Without data for this long, or for the path's stall timeout, the client changes to another peer. Heartbeats come
+every second or faster."""
 FEED_BEHIND_S = 5.0
 """How long the client waits for a peer that lags behind what the client has already seen."""
 _FEED_MESSAGE_BYTES_MAX = 64 << 20
@@ -42,6 +48,13 @@ class BootstrapChunk(TypedDict):
 class FeedRequests(Requests):
     """The changefeed methods of `Client`."""
 
+    _feed_timeout: RequestTimeout | None = None
+
+    @property
+    def feed_progress(self) -> object:
+        """A value that changes while the latest changefeed receives data, even within one long message."""
+        return self._feed_timeout and (self._feed_timeout, self._feed_timeout.progress)
+
     async def bootstrap(
         self,
         *,
@@ -50,27 +63,49 @@ class FeedRequests(Requests):
         chunk_rows: int = 500,
         consistency: str = "linearizable",
         max_staleness: float | None = None,
+        on_failure: Callable[[errors.RegistryError], Awaitable[None]] | None = None,
     ) -> AsyncGenerator[BootstrapChunk, None]:
         """Yield all images that match `wanted` and not `known`, in chunks by number.
 
         Follow `changes` from the `start` of the *first* chunk, and merge by version: the feed repeats changes that
-        later chunks already include.
+        later chunks already include. Chunks have at most `chunk_rows` images, and fewer on a slow link.
+
+        `on_failure` is awaited after a temporary error. If it returns, the bootstrap continues at the failed chunk.
+        Raises WrongEpoch if the registry is restored meanwhile.
         """
         after: int | None = 0
         start: wire.Cursor | None = None
-        params: Document = {"limit": chunk_rows, "consistency": consistency, "max_staleness": max_staleness}
+        params: Document = {"consistency": consistency, "max_staleness": max_staleness}
         params |= wanted.to_query()
         if known is not None:
             params |= (known if known != ALL else _EVERY_IMAGE).to_query("known_")
+        size = BatchSize(chunk_rows, self.paths)
         while after is not None:
-            chunk = await self.request("GET", "bootstrap", params={**params, "after": after}, near=True)
-            if start is not None and wire.parse_cursor(chunk["start"]) < start:
-                # Another endpoint, which lacks changes that are before the start of the feed.
-                fresh = {**params, "consistency": "linearizable", "max_staleness": None}
-                chunk = await self.request("GET", "bootstrap", params={**fresh, "after": after}, near=True)
+            began = time.monotonic()
+            try:
+                chunk = await self._read_chunk({**params, "limit": size.rows, "after": after}, start)
+            except _ELSEWHERE as error:
+                if on_failure is None:
+                    raise
+                size.record_failure()
+                await on_failure(error)
+                continue
+            size.record_success(len(chunk["images"]), time.monotonic() - began)
             start = start or wire.parse_cursor(chunk["start"])
             yield cast(BootstrapChunk, chunk)
             after = chunk["next"]
+
+    async def _read_chunk(self, params: Document, start: wire.Cursor | None) -> Document:
+        """Return a chunk that has all changes up to `start`."""
+        chunk = await self.request("GET", "bootstrap", params=params, near=True)
+        if start is not None and wire.parse_cursor(chunk["start"]) < start:
+            # Another endpoint, which lacks changes that are before the start of the feed.
+            fresh = {**params, "consistency": "linearizable", "max_staleness": None}
+            chunk = await self.request("GET", "bootstrap", params=fresh, near=True)
+        epoch = wire.parse_cursor(chunk["start"]).epoch
+        if start is not None and epoch != start.epoch:
+            raise errors.WrongEpoch(f"the registry has changed to epoch {epoch}; bootstrap again", epoch=epoch)
+        return chunk
 
     async def changes(
         self,
@@ -129,51 +164,78 @@ class FeedRequests(Requests):
             await asyncio.sleep(backoff.next_s())
 
     async def _fill(self, after: str, wanted: FeedFilter, known: FeedFilter) -> AsyncGenerator[FeedMessage, None]:
-        """Yield the images that `wanted` includes and `known` does not. After an error it starts again."""
+        """Yield the images that `wanted` includes and `known` does not. Temporary errors are retried."""
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=True)
-        while True:
-            try:
-                # A linearizable read returns a state at or after the cursor. The feed sends later changes.
-                async with contextlib.aclosing(self.bootstrap(wanted=wanted, known=known)) as chunks:
-                    async for chunk in chunks:
-                        backoff.reset()
-                        for image in chunk["images"]:
-                            yield {"type": "image", "cursor": after, "image": image}
-                yield {"type": "filled", "cursor": after}
-                return
-            except _ELSEWHERE:
-                await asyncio.sleep(backoff.next_s())
+        # A linearizable read returns a state at or after the cursor. The feed sends later changes.
+        chunks = self.bootstrap(wanted=wanted, known=known, on_failure=lambda _: asyncio.sleep(backoff.next_s()))
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                backoff.reset()
+                for image in chunk["images"]:
+                    yield {"type": "image", "cursor": after, "image": image}
+        yield {"type": "filled", "cursor": after}
 
     async def _follow(
         self, endpoint: Endpoint, feed: _Position, heartbeat_s: float, brief: bool
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the messages of one connection, from the feed's position."""
         query = {"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()}
-        timeout = self._timeouts(endpoint.may_be_far, read_s=FEED_SILENCE_S)
         headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
+        headers[wire.HEADER_COMPRESSION] = compression.ENCODING
         if feed.wanted.quiet:
             headers[wire.HEADER_QUIET] = "true"
         method, url, body = "GET", f"{endpoint.url}{wire.PREFIX}/changes", None
         if feed.wanted.zone is not None:
             method, body = "POST", wire.pack({"zone": feed.wanted.zone, "tenants": query.pop("tenant", [])})
             headers["Content-Type"] = wire.MSGPACK
-        async with self.http().request(
-            method, url, params=query_of(query), data=body, headers=headers, timeout=timeout
-        ) as answer:
+        timeout = RequestTimeout(
+            self.paths[address_of(endpoint.url)], FEED_SILENCE_S + self.endpoints.slack_s, limits_connect=False
+        )
+        async with timeout:
+            answer = await self.http().request(
+                method, url, params=query_of(query), data=body, headers=headers, timeout=self._connect_timeout(endpoint)
+            )
+        async with answer:
             if not self._any_cluster:
                 self.cluster.check_response(answer.headers)
             if answer.status != 200:
-                raise error_of(answer, await answer.read())
+                async with timeout:
+                    raise error_of(answer, await read_body(answer, timeout, self.traffic))
+            self._feed_timeout = timeout
             unpacker = msgpack.Unpacker(max_buffer_size=_FEED_MESSAGE_BYTES_MAX)
-            async for data in answer.content.iter_any():
-                unpacker.feed(data)
-                for message in unpacker:
+            while True:
+                async with timeout:
+                    messages = await self._receive(answer, unpacker, timeout)
+                if not messages:
+                    return
+                for message in _decompressed(messages):
                     if message["type"] == "error":
                         raise errors.from_fields(message["error"])
                     if feed.advance(message):
                         yield message
                     elif feed.lags_too_long():
                         return
+
+    async def _receive(
+        self, answer: aiohttp.ClientResponse, unpacker: msgpack.Unpacker, timeout: RequestTimeout
+    ) -> list[Document]:
+        """Wait for at least one whole message. Returns an empty list when the peer ends the feed."""
+        while data := await answer.content.readany():
+            timeout.record_progress()
+            self.traffic.received_bytes += len(data)
+            unpacker.feed(data)
+            if messages := list(unpacker):
+                return messages
+        return []
+
+
+def _decompressed(messages: list[Document]) -> Iterator[Any]:
+    """Yield the messages, with the content of each compressed run in its place."""
+    for message in messages:
+        if message["type"] == "compressed":
+            yield from msgpack.Unpacker(io.BytesIO(unpack(message["messages"])))
+        else:
+            yield message
 
 
 class _Position:

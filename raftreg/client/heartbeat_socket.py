@@ -16,12 +16,13 @@ import aiohttp
 import msgspec
 
 from raftreg.service.causes import cause_of
+from raftreg.wan.paths import STALL_MAX_S
 
 logger = logging.getLogger(__name__)
 
 REOPEN_S = 60.0
 """Pause after a WebSocket that never answered: the leader is of an older release, or a proxy doesn't pass it."""
-_OPEN_MAX_S = 10.0
+_OPEN_MAX_S = STALL_MAX_S
 _CLOSE_MAX_S = 0.2
 # An answer has the URLs of all voters at most.
 _ANSWER_BYTES_MAX = 64 << 10

@@ -3,6 +3,8 @@
 Reads, requests with an idempotency key and operations of a session are safe to repeat, and so is a request that was
 surely not applied. A PUT needs a key too: its repetition could undo what another client wrote in between. Other
 requests are sent once. If their outcome is unknown, they raise OutcomeUnknown.
+
+The timeouts here are those of a fast link. `raftreg.wan` extends them with the round trip, and while data move.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from urllib.parse import quote
 import aiohttp
 
 from raftreg import errors
+from raftreg.client.bodies import Traffic, read_body
 from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints, full_urls
 from raftreg.client.heartbeat_socket import HeartbeatSocket
 from raftreg.client.known_cluster import KnownCluster
@@ -34,15 +37,18 @@ from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
+from raftreg.wan import compression
+from raftreg.wan.connector import Connector, RequestTimeout, address_of
+from raftreg.wan.paths import STALL_MAX_S, STALLS_PER_DEADLINE, Paths
 
 Document = dict[str, Any]
 
 CONNECT_S = 0.4
 """Timeout for a connection, which takes two round trips. A dead link must leave time for other peers."""
 FAR_CONNECT_S = 1.5
-"""The same for an endpoint at which that was too short: enough for the 600 ms of a satellite link."""
+"""The same for an endpoint at which that was too short."""
 ATTEMPT_S = 0.8
-"""Timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
+"""Idle timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
 ATTEMPT_MIN_S = 0.05
 """With less time left than this, no other attempt is made."""
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
@@ -50,6 +56,10 @@ RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 CONNECTIONS_MAX = 512
 KEEPALIVE_S = 3 * MEASURED_S
 """How long an unused connection is kept. Measurements and reads of revocations then need no new handshake."""
+# For a request without retries on an unmeasured path: a round trip of 1.5 s, after one lost packet.
+_SINGLE_CONNECT_S = 3.0
+# Ends an attempt that makes progress for ever. It suffices for a mebibyte at the lowest throughput that peers accept.
+_ATTEMPT_MAX_S = 1200.0
 _READS = frozenset({"GET", "HEAD"})
 # The request was surely not applied, and succeeds once there is a leader.
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
@@ -85,19 +95,26 @@ class Attempt:
     answered: dict[str, str] = field(default_factory=dict)
     # The same request as a message for the WebSocket of heartbeats.
     message: bytes | None = None
-    # It is neither repeated nor sent elsewhere instead, so a connection gets `FAR_CONNECT_S` at once.
+    # It is neither repeated nor sent elsewhere instead, so its connection gets more time.
     is_single: bool = False
     sent: bool = False
     silent: bool = False
+    # When it ends even if it makes progress, by the monotonic clock. None leaves that to `Requests.once`.
+    deadline: float | None = None
+    # The leader holds it until earlier operations of its session have arrived.
+    is_ahead: bool = False
 
 
 class Requests:
     """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` has a method for each route.
 
-    `deadline_s` limits each call, including retries. `attempt_s` is the timeout of the first attempt, `connect_s` that
-    of a connection: higher values spare distant clients the first failures. `headers` are sent with every request.
-    `learnt` is a file that stores the endpoints that the registry reports. `also` are further URLs at which its voters
-    may be. With `spares_leader`, requests that any peer can serve go to followers and observers.
+    `deadline_s` limits each call, including retries. With `adaptive`, deadlines grow with the link's round trip, and
+    don't interrupt a transfer that makes progress. `attempt_s` is how long the first attempt may be idle, and
+    `connect_s` the timeout of a connection; both always grow with the round trip.
+
+    `headers` are sent with every request. `learnt` is a file that stores the endpoints that the registry reports.
+    `also` are further URLs at which its voters may be. With `spares_leader`, requests that any peer can serve go to
+    followers and observers.
 
     The client raises WrongCluster for another cluster than `cluster_id`, by default the first that responds, and for an
     earlier epoch than it has seen. `any_cluster` turns this off, for callers with a check of their own.
@@ -118,7 +135,11 @@ class Requests:
         spares_leader: bool = False,
         cluster_id: str | None = None,
         any_cluster: bool = False,
+        adaptive: bool = False,
     ) -> None:
+        self._is_adaptive = adaptive
+        self.paths = Paths()
+        self.traffic = Traffic()
         self.cluster, self._any_cluster = KnownCluster(cluster_id), any_cluster
         endpoints = full_urls(endpoints)
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
@@ -174,6 +195,7 @@ class Requests:
         answered: dict[str, str] | None = None,
         message: bytes | None = None,
         work_s: float = 0.0,
+        is_ahead: bool = False,
     ) -> Document:
         """Send a request and return the decoded body. `path` is relative to the API's prefix, or starts with it.
 
@@ -181,7 +203,8 @@ class Requests:
         A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
         instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
         response headers. `message` is a heartbeat as a WebSocket carries it. `work_s` is added to the timeout of
-        the first attempt, for a response that takes long to compute. Raises errors of `raftreg.errors`.
+        the first attempt, for a response that takes long to compute. `is_ahead` is for operations of a session that
+        wait for earlier ones. Raises errors of `raftreg.errors`.
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
@@ -193,6 +216,7 @@ class Requests:
             {**self.headers, **(headers or {})},
             {} if answered is None else answered,
             message,
+            is_ahead=is_ahead,
         )
         if body is not None:
             attempt.headers["Content-Type"] = wire.MSGPACK
@@ -224,7 +248,9 @@ class Requests:
         self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float, work_s: float
     ) -> Document:
         """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""
-        deadline = time.monotonic() + deadline_s
+        began = time.monotonic()
+        deadline = began + deadline_s
+        attempt.deadline = None if self._is_adaptive else deadline
         patience, ever_sent = work_s + self._attempt_s + 2 * self.endpoints.slack_s, False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         asked, strangers = set[str](), set[str]()
@@ -266,6 +292,10 @@ class Requests:
                     raise
                 last = error
             forwarder = None
+            if self._is_adaptive:
+                # A heartbeat's purpose is to notice a stall, and the next heartbeat is its retry.
+                stalls = 1 if attempt.message is not None else STALLS_PER_DEADLINE
+                deadline = max(deadline, began + stalls * self.paths[address_of(endpoint.url)].stall_s)
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
             if asked.issuperset(one.url for one in (self.endpoints.readers() if near else self.endpoints.voters())):
                 asked.clear()
@@ -334,6 +364,7 @@ class Requests:
         try:
             for _ in range(_MEASUREMENTS):
                 started = time.monotonic()
+                attempt.deadline = started + STALL_MAX_S
                 answer = await self.once(attempt, endpoint, self._attempt_s + 2 * self.endpoints.slack_s)
                 took.append(time.monotonic() - started)
         except errors.RegistryError:
@@ -345,23 +376,41 @@ class Requests:
             self.endpoints.measured(endpoint, min(took))
 
     async def once(self, attempt: Attempt, endpoint: Endpoint, timeout_s: float) -> Document:
-        headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(timeout_s * 1000)))}
+        """Make one attempt, which may be idle for `timeout_s`.
+
+        Unless the client is adaptive or the attempt has a `deadline`, that also limits its whole duration.
+        """
         began = time.monotonic()
+        if attempt.deadline is not None:
+            total_s = attempt.deadline - began
+        else:
+            total_s = max(timeout_s, _ATTEMPT_MAX_S) if self._is_adaptive else timeout_s
+        path = self.paths[address_of(endpoint.url)]
+        timeout = RequestTimeout(path, timeout_s, total_s=total_s, shares_progress=attempt.path.endswith("/operations"))
+        wait_s = total_s if attempt.is_ahead else min(total_s, timeout.limit_s())
+        headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(wait_s * 1000)))}
         try:
-            async with asyncio.timeout(timeout_s), self._line(attempt, endpoint):
-                answer = await self._exchange(attempt, endpoint, headers)
+            async with timeout, self._line(attempt, endpoint):
+                answer = await self._exchange(attempt, endpoint, headers, timeout)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
             endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
             raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
-            attempt.sent = attempt.silent = True
+            attempt.silent = True
+            if not timeout.has_connected and attempt.message is None:
+                raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
+            attempt.sent = True
             raise _lost(attempt, endpoint, error) from None
         except asyncio.CancelledError:
             # A caller whose own timeout is shorter would otherwise be sent to a silent peer again and again.
-            if time.monotonic() - began >= ATTEMPT_S:
+            if time.monotonic() - began >= max(ATTEMPT_S, path.stall_s):
                 self.endpoints.avoid(endpoint)
             raise
+        if attempt.path.endswith(("/heartbeat", "/healthcheck")):
+            timeout.path.record_round_trip(timeout.elapsed_s)
+        else:
+            timeout.path.record_at_most(timeout.elapsed_s)
         if 2 * (time.monotonic() - began) < self._connect_s:
             endpoint.may_be_far = False
         return answer
@@ -376,27 +425,27 @@ class Requests:
             return self._lines[endpoint.url]
         return contextlib.nullcontext()
 
-    def _timeouts(self, is_far: bool, *, read_s: float | None = None) -> aiohttp.ClientTimeout:
-        connect_s = max(self._connect_s, FAR_CONNECT_S) if is_far else self._connect_s
-        slack_s = self.endpoints.slack_s
-        return aiohttp.ClientTimeout(
-            total=None, sock_connect=connect_s + 2 * slack_s, sock_read=read_s and read_s + slack_s
-        )
+    def _connect_timeout(self, endpoint: Endpoint, *, is_single: bool = False) -> aiohttp.ClientTimeout:
+        connect_s = self._connect_s
+        if is_single:
+            connect_s = max(connect_s, _SINGLE_CONNECT_S)
+        elif endpoint.may_be_far:
+            connect_s = max(connect_s, FAR_CONNECT_S)
+        return aiohttp.ClientTimeout(total=None, sock_connect=connect_s + 2 * self.endpoints.slack_s)
 
-    async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:
+    async def _exchange(
+        self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str], timeout: RequestTimeout
+    ) -> Document:
         url = endpoint.url + attempt.path
         if attempt.message is not None and (short := await self._heartbeats.ask(url, attempt.message)) is not None:
             self._heard(endpoint, short.headers)
             attempt.answered.update(short.headers)
             return short.lease
-        timeouts = self._timeouts(endpoint.may_be_far or attempt.is_single)
         # A question to one particular peer, such as its status, is for any cluster.
         is_checked = not (self._any_cluster or attempt.is_single)
         if is_checked:
             headers |= self.cluster.headers
-        async with self.http().request(
-            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers, timeout=timeouts
-        ) as answer:
+        async with await self._send(attempt, endpoint, headers) as answer:
             if is_checked and (self.cluster.cluster_id or answer.status < 400):
                 attempt.sent = answer.status < 400 or answer.status in (500, 504)
                 self.cluster.check_response(answer.headers)
@@ -405,7 +454,7 @@ class Requests:
             if answer.history:  # an operator's write was redirected to the leader
                 self.endpoints.named(str(answer.url.origin()), answer.headers.get(wire.HEADER_PEER))
             self._heard(endpoint, answer.headers)
-            data = await answer.read()
+            data = await read_body(answer, timeout, self.traffic)
             if answer.status < 400:
                 document = _decoded(data, answer, attempt)
                 leads = endpoint.name == answer.headers.get(wire.HEADER_LEADER)
@@ -415,7 +464,31 @@ class Requests:
                 return document
             error = error_of(answer, data)
             attempt.sent = not error.definite
+            if isinstance(error, errors.BadRequest) and error.message.startswith(wire.BODY_TIMEOUT):
+                raise errors.Unreachable(f"the link to {endpoint.url} is too slow: {error.message}")
             raise error
+
+    async def _send(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> aiohttp.ClientResponse:
+        """Send the request, compressed if the peer has announced that it accepts this."""
+        data = attempt.data
+        own_headers = {**headers, wire.HEADER_COMPRESSION: compression.ENCODING}
+        if data is not None and len(data) >= compression.WORTHWHILE_BYTES and endpoint.accepts_compressed:
+            data = compression.compress(data)
+            own_headers["Content-Encoding"] = compression.ENCODING
+        response = await self.http().request(
+            attempt.method,
+            endpoint.url + attempt.path,
+            params=attempt.params,
+            data=data,
+            headers=own_headers,
+            timeout=self._connect_timeout(endpoint, is_single=attempt.is_single),
+        )
+        self.traffic.sent_bytes += len(data or b"")
+        endpoint.accepts_compressed = wire.HEADER_COMPRESSION in response.headers
+        if response.status == 400 and data is not attempt.data and not endpoint.accepts_compressed:
+            response.release()  # the peer was downgraded, or has redirected to a leader of an earlier release
+            return await self._send(attempt, endpoint, headers)
+        return response
 
     def _heard(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
         """Learn from the headers of an answer who leads, and where the voters are."""
@@ -430,7 +503,8 @@ class Requests:
             self._loop = asyncio.get_running_loop()
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(
+                connector=Connector(
+                    self.paths,
                     limit=self._connections_max,
                     ssl=self._ssl or False,
                     keepalive_timeout=KEEPALIVE_S,

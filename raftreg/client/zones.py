@@ -231,7 +231,8 @@ class ZoneRequests(Requests):
         if gateway is not None:
             body["gateway"] = gateway
         path = path_of("sessions", session, "operations")
-        answer = await self.request("POST", path, body=body, safe=True, deadline_s=deadline_s)
+        is_ahead = bool(operations and operations[0].get("ahead"))
+        answer = await self.request("POST", path, body=body, safe=True, deadline_s=deadline_s, is_ahead=is_ahead)
         results: list[Result] = answer["results"]
         return results
 

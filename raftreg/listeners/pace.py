@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
-import struct
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 
-# Bytes that the other end has acknowledged, in Linux' struct tcp_info: exact with TLS and with full buffers, too.
-_ACKED = struct.Struct("=120xQ")
+from aiohttp import web
+
+from raftreg.wan import tcp
+from raftreg.wan.paths import extend_for_connection
 
 
 async def incoming(
@@ -32,6 +32,17 @@ async def incoming(
             return
         left_s = min(idle_max_s, left_s - (clock() - began) + len(piece) / bytes_per_s_min)
         yield piece
+
+
+async def read_body(request: web.Request, idle_max_s: float, bytes_per_s_min: int) -> bytes:
+    """Like `request.read`, but raises TimeoutError if the sender is too slow. A long round trip extends its pauses."""
+    idle_max_s = extend_for_connection(idle_max_s, request.transport)
+    body = bytearray()
+    async for piece in incoming(request.content.readany, idle_max_s, bytes_per_s_min):
+        body += piece
+        if len(body) > request.client_max_size:
+            raise web.HTTPRequestEntityTooLarge(request.client_max_size, len(body))
+    return bytes(body)
 
 
 @contextlib.asynccontextmanager
@@ -71,12 +82,5 @@ class _Watch:
 
 def _acked(transport: asyncio.BaseTransport | None) -> int:
     """0 on systems that don't tell: there `idle_max_s` is the time for one piece."""
-    if transport is None or not hasattr(socket, "TCP_INFO"):
-        return 0
-    try:
-        found = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ACKED.size)
-        return int(_ACKED.unpack(found)[0])
-    except (OSError, struct.error):  # closed, a Unix socket, or an old kernel
-        return 0
-    except AttributeError:  # a closed TLS transport has no socket any more
-        return 0
+    info = tcp.read_info(tcp.socket_of(transport))
+    return 0 if info is None else info.acked_bytes

@@ -406,7 +406,7 @@ def fetch_identity(endpoints: list[str], tls: ssl.SSLContext | None) -> ClusterI
 
 
 async def _identity(endpoints: list[str], tls: ssl.SSLContext | None) -> ClusterIdentity:
-    async with Client(endpoints, ssl=tls, deadline_s=_ASK_S) as client:
+    async with Client(endpoints, ssl=tls, deadline_s=_ASK_S, adaptive=True) as client:
         try:
             status = await client.status()
         except errors.RegistryError as error:

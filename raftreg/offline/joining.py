@@ -156,7 +156,7 @@ async def fetch(text: str, form: type[T], command: str, directory: Path | None =
 
 
 async def _fetch(token: Token, form: type[T], command: str, claim: str) -> T:
-    async with Client(token.urls, ssl=token.context(), headers={HEADER_CLAIM: claim}) as registry:
+    async with Client(token.urls, ssl=token.context(), headers={HEADER_CLAIM: claim}, adaptive=True) as registry:
         answers = await registry.each("GET", f"joins/{token.join}", deadline_s=_FETCH_MAX_S)
     for answer in answers.values():
         if isinstance(answer, errors.Conflict):  # also if another peer has missed the first use

@@ -96,7 +96,7 @@ def _ask_others(settings: PeerConfig) -> dict[str, Status | errors.RegistryError
 
 
 async def _ask(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status | errors.RegistryError]:
-    async with Client(urls, ssl=tls, deadline_s=_ASK_S) as client:
+    async with Client(urls, ssl=tls, deadline_s=_ASK_S, adaptive=True) as client:
         return await client.peer_status(_ASK_S)
 
 

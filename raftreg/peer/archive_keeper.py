@@ -48,7 +48,7 @@ class ArchiveKeeper:
         self._peer, self._directory = peer, Directory(peer.config.data_dir)
         tls = peer.holder.api_client_context(observers=False) if peer.config.api_tls else None
         # Requests name their endpoint, since the voters change.
-        self._requests = Requests([f"{'https' if tls else 'http'}://{peer.config.api_listen}"], ssl=tls)
+        self._requests = Requests([f"{'https' if tls else 'http'}://{peer.config.api_listen}"], ssl=tls, adaptive=True)
         self._threads = asyncio.Semaphore(_THREADS_MAX)
         self._wake, self._hurry = asyncio.Event(), asyncio.Event()
         self._totals = Totals()

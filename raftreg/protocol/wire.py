@@ -30,6 +30,8 @@ HEADER_ENDPOINTS = "X-Raftreg-Endpoints"
 HEADER_DEADLINE_MS = "X-Raftreg-Deadline-Ms"
 HEADER_OWN = "X-Raftreg-Own"
 HEADER_QUIET = "X-Raftreg-Quiet"
+HEADER_COMPRESSION = "X-Raftreg-Compression"
+HEADER_PAGE_ROWS = "X-Raftreg-Page-Rows"
 HEADER_HOP = "X-Raftreg-Hop"
 HEADER_FORWARDED_SUBJECT = "X-Raftreg-Forwarded-Subject"
 HEADER_FORWARDED_ISSUED = "X-Raftreg-Forwarded-Issued"
@@ -39,6 +41,9 @@ HEADER_USER = "X-Raftreg-User"
 HEADER_PROJECT = "X-Raftreg-Project"
 HEADER_REQUEST_ID = "X-Openstack-Request-Id"
 HEADER_KEY = "Idempotency-Key"
+
+BODY_TIMEOUT = "the body took too long to arrive"
+"""In all releases, a BadRequest that begins so is about the link. The same request may succeed later."""
 
 CHAIN_START = bytes(16)
 """The running hash of a session without operations."""

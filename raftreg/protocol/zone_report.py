@@ -21,6 +21,7 @@ FIGURE_MAX = 10**12
 BYTES_MAX = 2**53 - 1
 _Count = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=BYTES_MAX)]
+_Rate = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
@@ -45,6 +46,10 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     copied_link_bytes: _Bytes = 0
     errors: Annotated[str, msgspec.Meta(max_length=ERRORS_CHARS_MAX)] = ""
     stores: Annotated[str, msgspec.Meta(max_length=STORES_CHARS_MAX, pattern=r"\A[A-Za-z0-9._,-]*\Z")] = ""
+    link_round_trip_s: _Seconds | None = None
+    link_sent_bytes_per_s: _Rate | None = None
+    link_received_bytes_per_s: _Rate | None = None
+    drain_estimate_s: _Seconds | None = None
 
 
 def from_query(query: Mapping[str, str]) -> ZoneReport | None:

@@ -109,6 +109,8 @@ CLOCK_STEP_MAX_US = 600 * 1_000_000
 SESSION_WINDOW = 256
 # The same while a gateway has several batches in flight: 2,000 writes per second over a link of 500 ms.
 SESSION_WINDOW_AHEAD = 1024
+# Unanswered updates of its image that one operation of a session follows. Apply reads the result of each.
+FOLLOWS_MAX = 64
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
 # Names with revoked certificates. Each takes 130 bytes of a list that every gateway reads whole.
@@ -274,6 +276,9 @@ def _capabilities(value: Any, name: str) -> None:
         raise Invalid(f"{name} has {size} bytes; at most {CAPABILITIES_BYTES_MAX} are allowed")
 
 
+_sequences = _list_of(integer(1), "a sequence number", FOLLOWS_MAX)
+
+
 def _operations(level: int) -> Check:
     """Return the check of an atomic command's operations at a feature level."""
 
@@ -313,11 +318,11 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
             **_UPDATE_REFERENCE, "set": NARROW.changes, "unset": NARROW.removals,
             "add_locations": check_locations, "remove_locations": check_location_keys,
             "set_members": NARROW.members, "remove_members": NARROW.member_names, "late_hashes": boolean,
-            "undeleted": _replica,
+            "undeleted": _replica, "follows": _sequences,
         },
         ("image",),
     ),
-    "delete_image": ({**_UPDATE_REFERENCE, "rotated": boolean}, ("image",)),
+    "delete_image": ({**_UPDATE_REFERENCE, "rotated": boolean, "follows": _sequences}, ("image",)),
     "import_image": (
         {
             "zone": identifier, "image": check_record, "mark": text(MARK_CHARS_MAX), "replace": boolean,
@@ -434,6 +439,7 @@ NEWER: Mapping[str, int] = {
     "update_image.late_hashes": 4,
     **dict.fromkeys(("offer_copy", "report_servers", "forget_servers.runs_of"), 6),
     **dict.fromkeys(("set_prefetched", "report_holdings"), public_images.LEVEL),
+    **dict.fromkeys(("update_image.follows", "delete_image.follows"), 7),
     "set_doubts.verified": 6,
     "set_places": 5,
     "record_drill": 5,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import archived, image_rows, kept_acts, late_hashes, locations, replication
+from raftreg.state import archived, image_rows, kept_acts, late_hashes, locations, predecessors, replication
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
@@ -337,6 +337,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     It conflicts only if one of the same attributes has changed since `base_version`. The first change in a new epoch
     records the version before it as `epoch_version`.
     """
+    own_changes = predecessors.require_applied(ctx, command, session)
     packed, image = find_image(ctx, command["image"], session)
     if command.get("late_hashes"):
         hashed, names = late_hashes.filled(image, command)
@@ -347,7 +348,8 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     unset = command.get("unset") or []
     if (base_version := command.get("base_version")) is not None and base_version < image["version"]:
         members = [MEMBER_PREFIX + project for project in command.get("set_members") or ()]
-        _check_conflicts(image, wanted, [*unset, *members], base_version)
+        own_versions = {version for number, version in own_changes if number == image["number"]}
+        _check_conflicts(image, wanted, [*unset, *members], base_version, own_versions)
     before = image
     image = before.copy()
     image["properties"], image["members"] = before["properties"].copy(), before["members"].copy()
@@ -435,13 +437,21 @@ def save_changed(
     _record(ctx, command, image, new, changed, None if seen_by == audience(image, ctx.head.level) else seen_by)
 
 
-def _check_conflicts(image: Image, wanted: dict[str, Any], removed: list[str], base_version: int) -> None:
+def _check_conflicts(
+    image: Image, wanted: dict[str, Any], removed: list[str], base_version: int, own_versions: set[int]
+) -> None:
     versions = image["attribute_versions"]
-    others = versions.get(OTHERS, 1)
+
+    def was_changed_by_another(name: str) -> bool:
+        last = versions.get(name, versions.get(OTHERS, 1))
+        # An attribute that is not listed may have changed in any version up to that of OTHERS.
+        first = last if name in versions else base_version + 1
+        return last > base_version and any(version not in own_versions for version in range(first, last + 1))
+
     conflicts = [
         name
         for name in (*wanted, *removed)
-        if versions.get(name, others) > base_version and not _always_wins(image, name, wanted.get(name))
+        if was_changed_by_another(name) and not _always_wins(image, name, wanted.get(name))
     ]
     if conflicts:
         raise Refused(
@@ -575,6 +585,7 @@ def _reindex_plain(ctx: Context, before: Image, image: Image, changed: list[str]
 
 def delete_image(ctx: Context, command: DeleteImage, session: Session | None = None) -> ImageRemoved:
     """Replace an image by a tombstone. A delete overrides concurrent changes, so `base_version` is ignored."""
+    predecessors.require_applied(ctx, command, session)
     _, image = find_image(ctx, command["image"], session)
     check_home_zone(ctx, command, image)
     if image["protected"]:

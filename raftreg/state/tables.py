@@ -53,7 +53,7 @@ from raftreg.storage.view import RowWatch as RowWatch
 from raftreg.storage.view import UnknownLevel as UnknownLevel
 from raftreg.storage.view import View as View
 
-FEATURE_LEVEL = 6
+FEATURE_LEVEL = 7
 """The highest feature level that this release supports. The head has the level in force (`raftreg.state.levels`)."""
 FEATURE_LEVEL_MIN = 1
 """The lowest feature level that this release can read. An empty state has level 1 in every release."""

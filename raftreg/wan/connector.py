@@ -22,12 +22,14 @@ from raftreg.wan.paths import STALL_MAX_S, Path, Paths
 
 # How long a connection attempt goes on after its request has left, and how long its connection then waits for one.
 _SPARE_MAX_S = STALL_MAX_S
+# While connecting, so that the request's own timeout learns the round trip before it expires.
+_MEASURE_EVERY_S = 0.1
 # One for TCP, and one for TLS.
 _HANDSHAKE_ROUND_TRIPS = 2
 # A handshake that suggests a longer round trip has waited for a busy or paused peer.
 _HANDSHAKE_ROUND_TRIP_MAX_S = 1.5
 # A host acknowledges packets within this time on a fast link, however busy its program is.
-_ACK_MAX_S = 1.0
+_ACK_MAX_S = 0.9
 
 _DIAL: ContextVar["_Dial"] = ContextVar("dial")
 _REQUEST: ContextVar["RequestTimeout | None"] = ContextVar("request", default=None)
@@ -142,7 +144,7 @@ class Connector(aiohttp.TCPConnector):
             return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s)
 
         try:
-            async with IdleTimeout(limit_s):
+            async with IdleTimeout(limit_s, poll_max_s=_MEASURE_EVERY_S):
                 return await self._race_with_spare(key, dial)
         except (TimeoutError, asyncio.CancelledError):
             self._keep_as_spare(key, dial)
@@ -191,7 +193,8 @@ class RequestTimeout:
 
     The request must use a `Connector`. The block may be entered again, to read more of the response; each time it ends
     after `total_s` in any case. Requests that wait for each other at the server set `shares_progress`. A caller that
-    `retries_stale` gets StaleConnection, without waiting for the whole timeout.
+    `retries_stale` gets StaleConnection, without waiting for the whole timeout. Without `limits_connect`, the idle time
+    counts only once there is a connection.
     """
 
     def __init__(
@@ -202,12 +205,14 @@ class RequestTimeout:
         total_s: float = math.inf,
         shares_progress: bool = False,
         retries_stale: bool = False,
+        limits_connect: bool = True,
     ) -> None:
         self.path = path
         self._idle_s = idle_s
         self._total_s = total_s
         self._shares_progress = shares_progress
         self._retries_stale = retries_stale
+        self._limits_connect = limits_connect
         self._clock = asyncio.get_running_loop().time
         self._sent_at = self._clock()
         self._timeout: IdleTimeout | None = None
@@ -216,7 +221,7 @@ class RequestTimeout:
         self._info: tcp.TcpInfo | None = None
         self._is_reused = False
         self._is_stale = False
-        self._progress = 0
+        self.progress = 0
 
     @property
     def elapsed_s(self) -> float:
@@ -252,6 +257,8 @@ class RequestTimeout:
 
     def limit_s(self) -> float:
         """Return how long the request may be idle."""
+        if not (self._limits_connect or self.has_connected):
+            return math.inf
         return max(self._idle_s, self.path.stall_s)
 
     def watch(self, connection: Connection, path: Path, *, is_reused: bool) -> None:
@@ -268,7 +275,7 @@ class RequestTimeout:
 
     def record_progress(self) -> None:
         """Report that data have moved. Callers do so for what they read, since only Linux has TCP's counters."""
-        self._progress += 1
+        self.progress += 1
         if self._shares_progress:
             self.path.shared_progress += 1
 
@@ -284,7 +291,7 @@ class RequestTimeout:
         self._is_stale = self._retries_stale and self._is_reused and is_overdue and self._is_unacknowledged()
         if self._is_stale and self._timeout is not None:
             self._timeout.expire()
-        return self.path.shared_progress if self._shares_progress else self._progress
+        return self.path.shared_progress if self._shares_progress else self.progress
 
     def _is_unacknowledged(self) -> bool:
         """Whether the other host has acknowledged no packet for most of the request's time."""

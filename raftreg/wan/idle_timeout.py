@@ -7,7 +7,6 @@ from types import TracebackType
 from typing import Self
 
 _POLLS_PER_LIMIT = 4
-_POLL_MAX_S = 1.0
 # A retry would repeat what has been transferred. So work may pause for this part of the time that it has made progress,
 # up to the maximum: by then TCP retransmits so rarely that a new connection is quicker.
 _EARNED_PART = 0.5
@@ -30,9 +29,11 @@ class IdleTimeout:
         progress: Callable[[], object] = lambda: None,
         *,
         total_s: float = math.inf,
+        poll_max_s: float = 1.0,
     ) -> None:
         self._limit_s = limit_s
         self._progress = progress
+        self._poll_max_s = poll_max_s
         self._loop = asyncio.get_running_loop()
         self._timeout = asyncio.timeout(None)
         self._ends_at = self._loop.time() + total_s
@@ -76,4 +77,4 @@ class IdleTimeout:
         if left_s < _RESOLUTION_S:
             self.expire()
         else:
-            self._timer = self._loop.call_later(min(left_s, limit_s / _POLLS_PER_LIMIT, _POLL_MAX_S), self._poll)
+            self._timer = self._loop.call_later(min(left_s, limit_s / _POLLS_PER_LIMIT, self._poll_max_s), self._poll)

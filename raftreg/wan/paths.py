@@ -4,7 +4,10 @@ A timeout is the longer of its configured value and a number of round trips. So 
 holds, and failover is as quick as it says.
 """
 
+import asyncio
 import math
+
+from raftreg.wan import tcp
 
 STALL_ROUND_TRIPS = 6
 """Silence for so many round trips is a stall. TCP retransmits a lost packet twice in this time."""
@@ -14,6 +17,17 @@ STALLS_PER_DEADLINE = 3
 """Stalls that fit into the deadline of work that retries: one for each voter of a usual registry."""
 # The weight of a longer round trip. A single slow response is mostly a busy peer or a lost packet.
 _RISE = 0.25
+
+
+def stall_timeout_s(round_trip_s: float) -> float:
+    """Return how long a working link with this round trip may be silent."""
+    return min(STALL_ROUND_TRIPS * round_trip_s, STALL_MAX_S)
+
+
+def extend_for_connection(configured_s: float, transport: asyncio.BaseTransport | None) -> float:
+    """Return a server's idle timeout for one connection. It outlasts the timeout of the client, which can retry."""
+    info = tcp.read_info(tcp.socket_of(transport))
+    return max(configured_s, STALLS_PER_DEADLINE * stall_timeout_s(info.round_trip_s if info else 0))
 
 
 class Path:
@@ -32,7 +46,7 @@ class Path:
         """How long this path may be silent although it works. Until it is measured, the slowest other path counts."""
         if self.round_trip_s is None:
             return self._paths.stall_s
-        return min(STALL_ROUND_TRIPS * self.round_trip_s, STALL_MAX_S)
+        return stall_timeout_s(self.round_trip_s)
 
     def record_round_trip(self, seconds: float) -> None:
         """Record the duration of a small request that the other host answers without work."""

@@ -206,6 +206,7 @@ CASES: list[tuple[str, Case]] = [
         AMS, ["g zonegw_queue_oldest_seconds 3601", pair("g", zonegw_queue_depth=81, zonegw_queue_depth_limit=100)],
         [pair("g", zonegw_queue_oldest_seconds=3599, zonegw_queue_depth=79, zonegw_queue_depth_limit=100)],
     )),
+    ("ZoneLinkOverloaded", Case(AMS, ['g zonegw_error{part="link"} 1'], ['g zonegw_error{part="uplink"} 1'])),
     ("ZoneImageNumbersLow", Case(AMS, ["g zonegw_ids_low 1"], ["g zonegw_ids_low 0"])),
     ("ZoneWritesParked", Case(FRA, ["x zonegw_parked 2; y zonegw_parked 2"], ["x zonegw_parked 0"])),
     ("ZoneFetchesFailing", Case(

@@ -4,7 +4,6 @@ Every client needs a gateway certificate of the cluster's CA. Data are addressed
 gateways know: from the registry, or because they uploaded the data themselves.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
@@ -16,7 +15,7 @@ from aiohttp.typedefs import Handler
 
 from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
-from raftreg.listeners.pace import incoming
+from raftreg.listeners.pace import incoming, read_body
 from raftreg.listeners.request_log import given_id, note
 from raftreg.listeners.shares import Shares
 from zonegw.api.data_response import send_data
@@ -112,6 +111,7 @@ class InterzoneHandlers:
         link, limits = blobs.machine.link, blobs.machine.link.limits
         self._own, self._reader, self._uploads, self._orders = blobs.own_stores, blobs.reader, uploads, orders
         self._traffic, self._bandwidth, self._limits = link.client.traffic, link.bandwidth, limits
+        self._pacing = link.client.pacing
         self._streams = Shares(limits.interzone_streams_max)
         self._puts = FairQueue(limits.interzone_streams_max, "remote uploads (limits.interzone_streams_max)")
 
@@ -156,8 +156,7 @@ class InterzoneHandlers:
         data = await self._data(request)
         with self._stream(request):
             try:
-                async with asyncio.timeout(self._limits.fetch_idle_max_s):
-                    body = await request.read()
+                body = await read_body(request, self._limits.fetch_idle_max_s, self._limits.transfer_bytes_per_s_min)
                 wanted = msgspec.msgpack.decode(body, type=list[Range])
             except (TimeoutError, msgspec.DecodeError):
                 raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
@@ -216,7 +215,7 @@ class InterzoneHandlers:
     def _stream(self, request: web.Request) -> Iterator[None]:
         if not self._streams.free_for(request[CALLER]):
             raise DataUnavailable(BUSY, retry_after_s=1)
-        with self._streams.taken(request[CALLER]):
+        with self._streams.taken(request[CALLER]), self._pacing.sending(request.transport, request[CALLER]):
             yield
 
     async def _received(self, request: web.Request) -> AsyncIterator[bytes]:

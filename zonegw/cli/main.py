@@ -194,6 +194,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **_group_rows(document),
         "staleness": _seconds(document["staleness_s"]),
         "pending writes": _with(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
+        **_link_rows(document),
         "parked writes": str(document["parked"]),
         "records set aside": str(document.get("quarantined", "unknown")),
         "image numbers left": _with(str(document["ids_on_hand"]), "enough for", document["runway_s"])
@@ -215,6 +216,25 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     for name, value in rows.items():
         table.add_row(name, value)
     return table
+
+
+def _link_rows(document: dict[str, Any]) -> dict[str, str]:
+    rows = {}
+    if document["queue_depth"] and "drain_estimate_s" in document:
+        estimate_s = document["drain_estimate_s"]
+        rows["time to drain"] = "unknown until the queue shrinks" if estimate_s is None else _seconds(estimate_s)
+    if document.get("link_round_trip_s") is not None:
+        rows["link round trip"] = f"{document['link_round_trip_s'] * 1000:.0f} ms"
+    if document.get("link_sent_bytes_per_s") is not None:
+        sent = _bit_rate(document["link_sent_bytes_per_s"])
+        received = _bit_rate(document["link_received_bytes_per_s"])
+        rows["link throughput"] = f"{sent} sent, {received} received"
+    return rows
+
+
+def _bit_rate(bytes_per_s: float) -> str:
+    kbit_per_s = bytes_per_s * 8 / 1000
+    return f"{kbit_per_s:.0f} kbit/s" if kbit_per_s < 1000 else f"{kbit_per_s / 1000:.1f} Mbit/s"
 
 
 def _public_images(document: dict[str, Any]) -> dict[str, str]:

@@ -90,7 +90,8 @@ class Limits(ListenerLimits):
         Meta(ge=1, le=SESSION_WINDOW_MAX, description=f"a whole number above 0 and at most {SESSION_WINDOW_MAX}, since "
         "the registry remembers no more results"),
     ] = SESSION_WINDOW_MAX  # fmt: skip
-    """Pending writes in one request to the registry. From feature level 4 on, up to four requests are in flight."""
+    """Pending writes in one request to the registry; fewer on a slow link. From feature level 4 on, up to four
+    requests are in flight."""
     turn_rows_max: Count = 2
     """Changes of the feed processed in one step, or eight times as many acks: about a millisecond. A busy gateway
     takes several steps in a loop iteration."""
@@ -123,20 +124,20 @@ class Limits(ListenerLimits):
 
     # Registry link.
     uplink_deadline_s: Amount = 5
-    """Longest time for a request to the registry."""
+    """How long a request to the registry is retried. Like all timeouts of the link, it grows with a long round trip,
+    and doesn't interrupt a transfer that makes progress."""
     uplink_connect_s: Amount = 1
     """Longest time to connect to a peer of the registry, which takes two round trips. Another peer is tried afterwards.
-    A peer that was too slow gets at least 1.5 s the next time, which is enough for a satellite link."""
+    It is at least six measured round trips."""
     uplink_attempt_s: Amount = 2
-    """How long one peer may take to respond before another is tried. On a new connection, that takes three round
-    trips."""
+    """How long a request may make no progress before another peer is tried; at least six measured round trips."""
     heartbeat_interval_s: Amount = 0.5
     """Interval of heartbeats to the registry, a small part of the zone's lease."""
     retired_look_s: Amount = 2
     """How long background tasks may go on after the zone is known to be retired. The registry refuses them anyway."""
     heartbeat_deadline_s: Amount = 1.5
     """Longest time for a heartbeat. The default outlasts an election in the registry. Two round trips for a new
-    connection are added, up to this time again."""
+    connection are added, up to this time again. It is at least six measured round trips."""
     heartbeat_failures_max: Count = 2
     """Failed heartbeats after which the zone is degraded."""
     retry_delay_min_s: Amount = 0.2
@@ -151,7 +152,7 @@ class Limits(ListenerLimits):
 
     # Changefeed and catalogue.
     feed_silence_max_s: Amount = 5
-    """A feed without changes and heartbeats for this time is closed and opened again."""
+    """A changefeed that receives no data for this time is opened again. A long round trip extends the time."""
     tenants_max: Count = 128
     """Projects in `registry.tenants`. The registry accepts no more in one request."""
     tenants_query_max_bytes: Count = 7 * KIB
@@ -280,7 +281,7 @@ class Limits(ListenerLimits):
     answer_idle_max_s: Amount = 900
     """How long a client may stop reading a response or a download."""
     fetch_idle_max_s: Amount = 10
-    """How long a fetch from another zone may make no progress."""
+    """How long a fetch from another zone may make no progress. A long round trip extends the time."""
     fetch_attempts_max: Count = 5
     """Attempts in a row to continue reading image data from another zone or a store."""
     fetch_outage_max_s: Amount = 600

@@ -314,7 +314,7 @@ class Copier:
         if parents and not any(map(self._ingest.trust(copy.store).covers, parents)):
             return None
         try:
-            async with asyncio.timeout(self._limits.fetch_idle_max_s):
+            async with link.client.timeout(home.zone, self._limits.fetch_idle_max_s):
                 summary = await link.client.read_summary(home.zone, home.key)
         except (DataUnavailable, TimeoutError):
             return None

@@ -132,6 +132,14 @@ class Catalogue:
             return self._registered(txn, key)
         return None if row["deleted"] else overlay.newest(self._registered(txn, key), row["base"])
 
+    def acknowledged(self, txn: Txn, uuid: str) -> Image | None:
+        """The registered image with this zone's acked writes. A repeated ack of a deleted image lacks the image."""
+        row = txn.row("overlay", key_of(uuid))
+        if row is None or row["deleted"]:
+            return self.registered(txn, uuid)
+        acked = [patch for patch in row["patches"] if patch["state"] == "acked"]
+        return overlay.effective(self._registered(txn, key_of(uuid)), row | {"patches": acked})
+
     def base_for(
         self, txn: Txn, uuid: str, base: int, attributes: list[str], *, older_than_revision: int | None = None
     ) -> int:

@@ -61,10 +61,19 @@ class PendingWrite:
     epoch: int = 0
     reoffered: bool = False
 
+    def predecessors(self) -> list[int]:
+        """Return the sequences of the updates of its image that were unanswered when this write was sent."""
+        return [] if self.payload is None else unpack(self.payload).get("follows", [])
+
     def keep_sent_base(self) -> None:
-        """Let the command have the base version that was sent, which includes this zone's own earlier changes."""
+        """Let the command have the base version that was sent, which includes this zone's own earlier changes.
+
+        A write with predecessors got that base when it was sent, and may have advanced it over their changes since.
+        """
         command = self.command
-        if self.payload is not None and command["op"] == "update_image" and "base_version" in command:
+        if self.payload is None or command["op"] != "update_image" or self.predecessors():
+            return
+        if "base_version" in command:
             command["base_version"] = unpack(self.payload).get("base_version", command["base_version"])
 
     def row(self) -> PendingWriteRow:

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from raftreg.raft.clock import now
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
@@ -122,7 +123,7 @@ class Fitness:
         if role.leads and role.uplink.up:
             return True
         try:
-            async with asyncio.timeout(self._limits.uplink_deadline_s):
+            async with IdleTimeout(partial(role.uplink.paths.extend_deadline, self._limits.uplink_deadline_s)):
                 await role.uplink.reach()
         except (RegistryAway, RegistryRefused, TimeoutError):
             return False

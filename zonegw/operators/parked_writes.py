@@ -137,7 +137,7 @@ class ParkedWrites:
         """Delete the chain in one transaction: without its head, the rest could be retried for another image."""
         uuid = head["write"]["uuid"]
         with self._store.transaction() as txn:
-            parking.check_complete(txn, self._catalogue, head)
+            parking.check_complete(txn, self._queue, self._catalogue, head)
             if self._queue.parked_at(txn, head["write"]["position"]) is None:
                 return 0
             rows = list(self._queue.chain(txn, head))

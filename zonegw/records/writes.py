@@ -65,6 +65,7 @@ class UpdateImage(TypedDict):
     base_version: NotRequired[int]
     late_hashes: NotRequired[bool]
     undeleted: NotRequired[Undeleted]
+    follows: NotRequired[list[int]]
 
 
 class DeleteImage(TypedDict):
@@ -72,6 +73,7 @@ class DeleteImage(TypedDict):
     actor: Actor
     image: ImageReference
     rotated: NotRequired[bool]
+    follows: NotRequired[list[int]]
 
 
 Command = CreateImage | UpdateImage | DeleteImage

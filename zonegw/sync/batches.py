@@ -1,14 +1,15 @@
 """Batches: which pending writes can be sent now, and their final form."""
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from zonegw.config.limits import SESSION_WINDOW_MAX, Limits
+from raftreg.state.commands import FOLLOWS_MAX
+from zonegw.config.limits import SESSION_WINDOW_MAX
 from zonegw.database import overlay, queue_shares
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.id_pool import IdPool
-from zonegw.database.store import Store, Txn, pack
-from zonegw.database.write_queue import PendingWrite, Session, WriteQueue
+from zonegw.database.store import Txn, pack
+from zonegw.database.subsystem import Database
+from zonegw.database.write_queue import PendingWrite, Session
 from zonegw.records import Command, ImageReference, PendingWriteRow
 
 # A recovery of the registry begins two epochs: one for its uncertain entries.
@@ -20,39 +21,43 @@ BATCH_IMAGES_MAX_BYTES = 8 << 20
 
 @dataclass(slots=True)
 class Batch:
-    """The writes of one request. `changed` are the images that they update or delete. `is_full`: the next write had no
-    room in it. `is_ahead`: it is sent before earlier batches are answered."""
+    """The writes of one request. `is_full`: the next write did not fit. `is_ahead`: it is sent before earlier batches
+    are answered. `predecessors` has, by a write's position, the unanswered updates of its image."""
 
     writes: list[PendingWrite]
     is_ahead: bool = False
     is_full: bool = False
-    changed: set[str] = field(default_factory=set)
+    predecessors: dict[int, list[PendingWrite]] = field(default_factory=dict)
     images_bytes: int = 0
 
 
 class Batches:
-    """Makes batches of the queue."""
+    """Makes batches of the queue. `may_be_followed` tells whether later writes may leave before a write's response."""
 
-    def __init__(self, store: Store, queue: WriteQueue, ids: IdPool, catalogue: Catalogue, limits: Limits) -> None:
-        self._store = store
-        self._queue = queue
-        self._ids = ids
-        self._catalogue = catalogue
-        self._limits = limits
+    def __init__(self, db: Database, may_be_followed: Callable[[PendingWrite], bool]) -> None:
+        self._store = db.store
+        self._queue = db.queue
+        self._ids = db.ids
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._zone = db.config.zone
+        self._may_be_followed = may_be_followed
 
-    def pick(self, txn: Txn, in_flight: Sequence[Batch] = ()) -> Batch:
-        """The writes after those in flight, until the batch is full or the next write depends on an answer that is not
-        there yet. Either all or none of them were sent before.
+    def pick(self, txn: Txn, session: Session, in_flight: Sequence[Batch], writes_max: int) -> Batch:
+        """Return the writes after those in flight, until the batch is full or the next write needs a response first.
 
-        A create may be followed by one write to its image: that names the create, so the registry refuses both or none.
+        Either all or none of them were sent before. A write names the unanswered create and updates of its image, so
+        that the registry refuses it if it has refused one of them.
         """
-        batch, size = Batch([], is_ahead=bool(in_flight)), 0
-        picked, limits = batch.writes, self._limits
-        changed = {uuid for earlier in in_flight for uuid in earlier.changed}
+        batch = Batch([], is_ahead=bool(in_flight))
+        picked = batch.writes
+        size = 0
+        unanswered = _changes_by_image(in_flight)
         room_bytes = BATCH_IMAGES_MAX_BYTES - sum(earlier.images_bytes for earlier in in_flight)
         for write in self._queue.pending(txn, in_flight[-1].writes[-1].position if in_flight else 0):
+            predecessors = unanswered[write.uuid]
             size += len(write.payload or pack(write.command))
-            if picked and (len(picked) >= limits.session_window or size > limits.drain_batch_max_bytes):
+            if picked and (len(picked) >= writes_max or size > self._limits.drain_batch_max_bytes):
                 batch.is_full = True
                 break
             if picked and (write.sequence is None) != (picked[0].sequence is None):
@@ -60,27 +65,47 @@ class Batches:
             image_bytes = self._catalogue.stored_bytes(txn, write.uuid)
             if (picked or in_flight) and batch.images_bytes + image_bytes > room_bytes:
                 break
-            if write.uuid in changed or write.uuid in batch.changed:
-                break
+            if predecessors and write.sequence is None:
+                if not self._can_follow(txn, session, write, predecessors):
+                    break
+                batch.predecessors[write.position] = predecessors.copy()
             if write.command["op"] != "create_image":
                 if in_flight and self._is_far_from_create(txn, write):
                     break
-                batch.changed.add(write.uuid)
+                predecessors.append(write)
             batch.images_bytes += image_bytes
             picked.append(write)
         return batch
+
+    def _can_follow(self, txn: Txn, session: Session, write: PendingWrite, predecessors: list[PendingWrite]) -> bool:
+        """Whether sending the write before the responses to its predecessors has the same outcome as waiting."""
+        if write.command["op"] == "create_image" or not self._may_be_followed(predecessors[-1]):
+            return False
+        if len(predecessors) > FOLLOWS_MAX or write.position - predecessors[0].position > SESSION_WINDOW_MAX:
+            return False  # the registry may have dropped the first result by then
+        if self._queue.is_parked(txn, write.create_position):
+            return False
+        if write.create_position is not None and self._queue.get(txn, write.create_position) is not None:
+            return True
+        registered = self._catalogue.registered(txn, write.uuid)
+        if registered is None or registered["home_zone"] != self._zone:
+            return False  # each client of another zone's image gets a decision of its own
+        # An older base means that another client has changed the same attribute, which a predecessor may override.
+        return self._final(txn, session, write).get("base_version") in (None, registered["version"])
 
     def _is_far_from_create(self, txn: Txn, write: PendingWrite) -> bool:
         """Whether the write would name its create by a sequence whose result the registry may have dropped by then."""
         create = write.create_position or write.position
         return write.position - create > SESSION_WINDOW_MAX and self._queue.get(txn, create) is not None
 
-    def mark_sent(self, session: Session, writes: list[PendingWrite]) -> None:
+    def mark_sent(self, session: Session, batch: Batch) -> None:
         """Give new writes their sequences and payloads. They may leave once that is durable."""
         with self._store.transaction() as txn, queue_shares.summed(txn) as count:
-            for write in writes:
+            for write in batch.writes:
                 self._number(txn, write)
                 command = self._final(txn, session, write)
+                if predecessors := batch.predecessors.get(write.position):
+                    _name_predecessors(write, command, predecessors)
                 # The session names the gateway, which may have got another name since.
                 command["actor"] = command["actor"].copy()
                 command["actor"].pop("gateway", None)
@@ -137,3 +162,21 @@ class Batches:
         if number is None and registered is not None:
             number = registered["number"]
         return {"uuid": image["uuid"]} if number is None else {"uuid": image["uuid"], "number": number}
+
+
+def _changes_by_image(batches: Sequence[Batch]) -> defaultdict[str, list[PendingWrite]]:
+    """Return the updates and deletes of the batches, in order, by the UUID of their image."""
+    changes = defaultdict(list)
+    for batch in batches:
+        for write in batch.writes:
+            if write.command["op"] != "create_image":
+                changes[write.uuid].append(write)
+    return changes
+
+
+def _name_predecessors(write: PendingWrite, final: Command, predecessors: list[PendingWrite]) -> None:
+    """Add `follows` to the final form of a write, and keep its base version (`PendingWrite.keep_sent_base`)."""
+    assert final["op"] != "create_image"
+    final["follows"] = [predecessor.sequence or 0 for predecessor in predecessors]
+    if final["op"] == "update_image" and write.command["op"] == "update_image" and "base_version" in final:
+        write.command["base_version"] = final["base_version"]

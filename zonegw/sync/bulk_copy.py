@@ -26,7 +26,7 @@ from zonegw.database.store import Txn, pack, u64, unpack, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.records import Image, Position
 from zonegw.sync import registry_images
-from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads
+from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads, OnFailure
 from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.spool import Spool, SpoolLost
 
@@ -84,12 +84,12 @@ def end(txn: Txn) -> None:
     txn.delete("meta", _ROW)
 
 
-async def batches(reads: BulkReads, after: int, since: int = 0) -> AsyncGenerator[Batch]:
+async def batches(reads: BulkReads, on_failure: OnFailure, after: int, since: int = 0) -> AsyncGenerator[Batch]:
     """All batches after an image number. The next one is on its way while the caller works."""
-    coming = asyncio.create_task(reads.batch(after, since))
+    coming = asyncio.create_task(reads.batch(after, since, on_failure))
     try:
         while (batch := await coming).next is not None:
-            coming = asyncio.create_task(reads.batch(batch.next, since))
+            coming = asyncio.create_task(reads.batch(batch.next, since, on_failure))
             yield batch
         yield batch
     finally:
@@ -104,7 +104,10 @@ class _Outdated(Exception):
 class BulkCopy:
     """Keeps its spool below `directory`."""
 
-    def __init__(self, db: Database, reads: BulkReads, intake: Intake, data: DataLifecycle) -> None:
+    def __init__(
+        self, db: Database, reads: BulkReads, intake: Intake, data: DataLifecycle, on_failure: OnFailure
+    ) -> None:
+        self._on_failure = on_failure
         self._store, self._catalogue, self._reads, self._intake, self._data = (
             db.store,
             db.catalogue,
@@ -167,7 +170,7 @@ class BulkCopy:
     async def _fetch(self, progress: _Progress, after: int) -> None:
         run: tuple[list[bytes], ...] = [], [], []
         size = 0
-        async with aclosing(batches(self._reads, after)) as coming:
+        async with aclosing(batches(self._reads, self._on_failure, after)) as coming:
             async for batch in coming:
                 if batch.start[0] != progress.start[0]:
                     raise _Outdated("the registry has begun a new epoch")

@@ -1,25 +1,33 @@
 """Reads of many images from the registry (`raftreg.api.bulk`). They go to the leader only if no other peer answers."""
 
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
 import msgspec
-import zstandard
 
 from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.client.requests import Attempt, query_of
 from raftreg.protocol import wire
-from zonegw.errors import AnswerUnreadable
+from raftreg.wan import compression
+from raftreg.wan.batch_size import BatchSize
+from zonegw.errors import AnswerUnreadable, RegistryAway
 from zonegw.records import BootstrapChunk, Position
 
-# For one batch at 150 kbit/s.
-_BATCH_MAX_S = 30.0
+# A busy peer reads a batch in small steps, between its other requests.
+_BATCH_IDLE_MAX_S = 10.0
+# The registry sends no more images at once.
+_BATCH_ROWS_MAX = 2000
+_PAGE_ROWS_MAX = 500
 # Above a full batch and one more step of the largest images.
 _BATCH_MAX_BYTES = 128 << 20
+
+OnFailure = Callable[[Exception], Awaitable[None]]
+"""Is awaited when a page fails temporarily. If it returns, that page is read again; if it raises, the read ends."""
 
 
 class NoBulkReads(Exception):
@@ -49,28 +57,40 @@ class BulkReads:
 
     def __init__(self, client: Client, translated: Callable[[], AbstractContextManager[None]]) -> None:
         self._client, self._translated = client, translated
+        self._batch_size = BatchSize(_BATCH_ROWS_MAX, client.paths)
+        self._page_size = BatchSize(_PAGE_ROWS_MAX, client.paths)
 
-    async def batch(self, after: int, since: int = 0) -> Batch:
+    async def batch(self, after: int, since: int = 0, on_failure: OnFailure | None = None) -> Batch:
         """The images after a number; those without a change after the revision `since` are `unchanged`. Raises
         NoBulkReads."""
         query = query_of({"after": after, "since": since})
-        with self._translated():
-            answer = await self._ask(Attempt("GET", f"{wire.PREFIX}/copy", query, None, dict(self._client.headers)))
+
+        def request(headers: dict[str, str]) -> Awaitable[Any]:
+            return self._ask(Attempt("GET", f"{wire.PREFIX}/copy", query, None, self._client.headers | headers))
+
+        answer, took_s = await self._read_page(request, self._batch_size, on_failure)
         try:
-            if not 0 < zstandard.frame_content_size(answer["images"]) <= _BATCH_MAX_BYTES:
-                raise ValueError("it is too large")
-            images = msgspec.msgpack.decode(zstandard.decompress(answer["images"]), type=list[msgspec.Raw])
+            unpacked = compression.decompress(answer["images"], _BATCH_MAX_BYTES)
+            images = msgspec.msgpack.decode(unpacked, type=list[msgspec.Raw])
+            self._batch_size.record_success(len(images) + len(answer["unchanged"]), took_s)
             start = wire.parse_cursor(answer["start"])
             return Batch(images, answer["unchanged"], answer["next"], (start.epoch, start.revision))
-        except (zstandard.ZstdError, msgspec.DecodeError, LookupError, TypeError, ValueError) as error:
+        except (msgspec.DecodeError, LookupError, TypeError, ValueError) as error:
             raise AnswerUnreadable(f"a batch of images from the registry can't be read: {error}") from error
 
-    async def selection(self, parts: list[Part]) -> tuple[BootstrapChunk, int, str]:
+    async def selection(
+        self, parts: list[Part], on_failure: OnFailure | None = None
+    ) -> tuple[BootstrapChunk, int, str]:
         """A page of images, how many parts it completes, and the new `after` of the next one. Some images may belong to
         no part."""
         body = {"parts": [part._asdict() for part in parts]}
+
+        def request(headers: dict[str, str]) -> Awaitable[Any]:
+            return self._client.request("POST", "selection", body=body, headers=headers, safe=True, near=True)
+
+        page, took_s = await self._read_page(request, self._page_size, on_failure)
+        self._page_size.record_success(len(page["images"]), took_s)
         with self._translated():
-            page = await self._client.request("POST", "selection", body=body, safe=True, near=True)
             start = wire.parse_cursor(page["start"])
         return {"images": page["images"], "start": (start.epoch, start.revision)}, page["done"], page["after"]
 
@@ -84,6 +104,21 @@ class BulkReads:
         owner: str | None = found["image"]["owner"]
         return owner
 
+    async def _read_page(
+        self, request: Callable[[dict[str, str]], Awaitable[Any]], size: BatchSize, on_failure: OnFailure | None
+    ) -> tuple[Any, float]:
+        """Return the response to `request(headers)`, and the seconds that it took. Each retry asks for fewer rows."""
+        while True:
+            began = time.monotonic()
+            try:
+                with self._translated():
+                    return await request({wire.HEADER_PAGE_ROWS: str(size.rows)}), time.monotonic() - began
+            except RegistryAway as error:
+                size.record_failure()
+                if on_failure is None:
+                    raise
+                await on_failure(error)
+
     async def _ask(self, attempt: Attempt) -> Any:
         """Ask each peer once, the nearest first."""
         endpoints = self._client.endpoints
@@ -93,7 +128,7 @@ class BulkReads:
             endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, one.rtt_s or inf)
         ):
             try:
-                return await self._client.once(attempt, endpoint, _BATCH_MAX_S)
+                return await self._client.once(attempt, endpoint, _BATCH_IDLE_MAX_S + 4 * endpoints.slack_s)
             except errors.NotFound:
                 failure = NoBulkReads("the registry has an earlier release")
             except (errors.Unavailable, errors.TooManyRequests, errors.Indefinite) as error:

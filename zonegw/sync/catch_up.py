@@ -13,7 +13,7 @@ from zonegw.database.quarantine import REGISTRY
 from zonegw.database.store import Store, Txn, u64, unpack
 from zonegw.records import Image, Position
 from zonegw.sync import bulk_copy
-from zonegw.sync.bulk_reads import Batch, NoBulkReads
+from zonegw.sync.bulk_reads import Batch, NoBulkReads, OnFailure
 from zonegw.sync.intake import Intake
 from zonegw.sync.uplink import Uplink
 
@@ -27,7 +27,7 @@ class CatchUp:
         self._store, self._catalogue, self._uplink, self._intake = store, catalogue, uplink, intake
         self._missing = missing
 
-    async def run(self) -> Position | None:
+    async def run(self, on_failure: OnFailure) -> Position | None:
         """Returns from where to follow the changefeed; None if all images must be read."""
         read = self._store.read()
         position = self._catalogue.position(read)
@@ -37,7 +37,7 @@ class CatchUp:
             return None  # only a bootstrap finds out whether an image that is set aside still exists
         start, after = None, 0
         try:
-            async with aclosing(bulk_copy.batches(self._uplink.bulk, after, position[1])) as coming:
+            async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as coming:
                 async for batch in coming:
                     if batch.start[0] != position[0] or batch.start < position:
                         return None

@@ -16,6 +16,8 @@ from typing import NoReturn, Protocol, cast
 
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import request_ended
+from raftreg.state.commands import NEWER
+from raftreg.wan.paths import Paths
 from zonegw import errors
 from zonegw.database import overlay
 from zonegw.database.quarantine import concerns_record
@@ -50,6 +52,7 @@ from zonegw.sync.batches import Batch, Batches
 from zonegw.sync.in_flight import InFlight
 from zonegw.sync.intake import DataLifecycle
 from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
+from zonegw.sync.parking import PREDECESSOR_REFUSED, has_sent_dependent
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
@@ -64,6 +67,9 @@ _OF_LOST_IMAGES = ("image_not_found", "image_mismatch", "image_deleted", "home_z
 
 class Link(Protocol):
     """What draining needs of the uplink."""
+
+    level: int
+    paths: Paths
 
     @property
     def up(self) -> bool: ...
@@ -91,8 +97,8 @@ class Drainer:
         self._quarantine, self._limits = db.quarantine, db.config.limits
         self._link, self._sessions, self._data, self._own, self._pauses = link, sessions, data, own, pauses
         self._metrics, self._acks = metrics, metrics.drained.labels("acked")
-        self._batches = Batches(db.store, db.queue, db.ids, db.catalogue, self._limits)
-        self._in_flight = InFlight(self._limits)
+        self._batches = Batches(db, self._may_be_followed)
+        self._in_flight = InFlight(self._limits, link.paths)
         self._wake = asyncio.Event()
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0
@@ -228,6 +234,7 @@ class Drainer:
         if not self._link.up:
             return False
         session = await self._sessions.open()
+        await self._park()  # a new epoch may have left dependents of a parked write unsent
         if self._catalogue.epoch(self._store.read()) not in (0, session.epoch):
             return False
         try:
@@ -272,16 +279,23 @@ class Drainer:
 
     async def _next_batch(self, session: Session) -> Batch:
         """Writes that were sent and not answered, else new ones, durably marked as sent."""
-        batch = self._batches.pick(self._store.read(), self._in_flight.batches)
+        batch = self._batches.pick(self._store.read(), session, self._in_flight.batches, self._in_flight.size.rows)
         if not batch.writes:
             return batch
         if batch.writes[0].sequence is None:
             if parked := self._sessions.parking.follow_creates(batch.writes):
                 self._answer_parked(parked)
                 return await self._next_batch(session)
-            self._batches.mark_sent(session, batch.writes)
+            self._batches.mark_sent(session, batch)
         await self._store.durable()
         return batch
+
+    def _may_be_followed(self, write: PendingWrite) -> bool:
+        """Whether a refusal of this write would park the later writes of its image, so that they may depend on it."""
+        command = write.command
+        if self._link.level < NEWER["update_image.follows"] or command["op"] != "update_image":
+            return False
+        return not (write.position in self._verdicts or command.get("late_hashes") or _only_adds_copy(write))
 
     async def _take_answer(self, session: Session) -> None:
         """Wait for the answer to the oldest batch in flight, and apply it."""
@@ -370,6 +384,8 @@ class Drainer:
             error = cast("Refused", result["ok"]["result"])["error"]
             with self._store.transaction() as txn:
                 followers = self._refused(txn, session, write, error)
+            if error["code"] == PREDECESSOR_REFUSED:
+                self._answer_parked([write])
             self._answer(write, None if followers is None else _refusal(error))
             self._answer_parked(followers or [])
             await self._pauses.pause()
@@ -408,7 +424,9 @@ class Drainer:
         self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
         with own.answers(txn, session.epoch) if own else nullcontext() as take:
             for write, ok in applied:
-                deleted = self._catalogue.registered(txn, write.uuid) if write.command["op"] == "delete_image" else None
+                deleted = (
+                    self._catalogue.acknowledged(txn, write.uuid) if write.command["op"] == "delete_image" else None
+                )
                 image = ok.get("image")
                 if image is not None and not registry_images.is_valid(image):
                     image = None  # the feed brings it too, and what is wrong with it is reported there
@@ -440,8 +458,10 @@ class Drainer:
             self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
         waiting = self._verdicts.get(write.position)
         parked: list[PendingWrite] = []
+        if error["code"] == PREDECESSOR_REFUSED:
+            _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
         # No client's writes. Hashes are computed again if they are still missing.
-        if write.command.get("late_hashes") or self._is_retained_copy(txn, write, error):
+        elif write.command.get("late_hashes") or self._is_retained_copy(txn, write, error):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # A client whose time is up was promised that the write is parked.
@@ -462,14 +482,11 @@ class Drainer:
         return parked
 
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
-        """Whether the write only adds a copy that the ledger registers when the registry can take it. A user's copy
-        counts only if it is sent again, after a restore or a lost session."""
-        command, actor = write.command, write.command["actor"]
-        is_own = (actor.get("user"), actor.get("project")) == ("zonegw", "")
-        if command["op"] != "update_image" or not (is_own or write.reoffered):
+        """Whether the refused write only adds a copy that the ledger registers when the registry can take it."""
+        command = write.command
+        if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _OF_LOST_IMAGES:
             return False
-        is_copy = bool(command["add_locations"]) and not command["set"] and error["code"] in _OF_LOST_IMAGES
-        return is_copy and self._data.copy_refused(txn, write.uuid, command["add_locations"])
+        return self._data.copy_refused(txn, write.uuid, command["add_locations"])
 
     def _very_image(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
         """The registered image with the UUID of a refused create, if this very create made it: the write was applied
@@ -480,10 +497,10 @@ class Drainer:
         return registered if overlay.same_create(overlay.initial(write.command), registered) else None
 
     def _has_followers(self, txn: Txn, write: PendingWrite) -> bool:
-        """Whether later acknowledged writes need the image that `write` creates."""
-        return write.command["op"] == "create_image" and bool(
-            self._catalogue.pending_positions(txn, write.uuid, write.position, 1)
-        )
+        """Whether later acknowledged writes need the image that `write` creates, or were sent as its dependents."""
+        if write.command["op"] == "create_image":
+            return bool(self._catalogue.pending_positions(txn, write.uuid, write.position, 1))
+        return has_sent_dependent(txn, self._queue, self._catalogue, write)
 
     def _answer(self, write: PendingWrite, refusal: GatewayError | None) -> None:
         """Answer the client that waits for this write, if one does."""
@@ -509,6 +526,15 @@ class Drainer:
         with self._store.transaction() as txn:
             self._queue.prune(txn, under_pressure=pressed)
         self._wake.set()
+
+
+def _only_adds_copy(write: PendingWrite) -> bool:
+    """Whether the write registers a copy that the gateway made, or a user's copy after a restore or a lost session."""
+    command = write.command
+    is_own = (command["actor"].get("user"), command["actor"].get("project")) == ("zonegw", "")
+    if command["op"] != "update_image" or not (is_own or write.reoffered):
+        return False
+    return bool(command["add_locations"]) and not command["set"]
 
 
 def _ack(ok: Applied) -> Ack:

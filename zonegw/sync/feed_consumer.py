@@ -6,16 +6,18 @@ plus the staleness that the registry itself reported. A slow answer makes the va
 
 import asyncio
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import count
 from typing import Protocol
 
 from raftreg.service.age_clock import age_now
 from raftreg.service.backoff import Backoff
+from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.tenants import Tenants
 from zonegw.database import metadefs
 from zonegw.database.store import Txn, uuid_text
@@ -63,7 +65,7 @@ class FeedConsumer:
         )
         self._source, self._session, self._data, self._zones, self._tenants = source, session, data, zones, tenants
         self._intake, self._history, self._own, self._pauses, self._learning = intake, history, own, pauses, learning
-        self._copy = BulkCopy(db, source.bulk, intake, data)
+        self._copy = BulkCopy(db, source.bulk, intake, data, self._wait_to_resume)
         self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
         self._clock = clock = age_now if db.clock is time.monotonic else db.clock
         self._state.began_at = clock()
@@ -75,8 +77,10 @@ class FeedConsumer:
         self.resyncs = 0
         self._moved = asyncio.Event()
         self._backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
-        self._idle: asyncio.Timeout | None = None  # of the wait for a message, once the feed has caught up
+        self._idle: IdleTimeout | None = None  # of the wait for a message, once the feed has caught up
+        self._heard = asyncio.Event()
         source.on_position(self._confirm)
+        source.on_position(lambda _position, _age_s: self._heard.set())
         learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
@@ -122,7 +126,7 @@ class FeedConsumer:
             raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
 
     def _silence_max_s(self) -> float:
-        return self._limits.feed_silence_max_s + 2 * self._source.slack_s
+        return self._source.paths.extend_deadline(self._limits.feed_silence_max_s + 2 * self._source.slack_s)
 
     def position_moved(self) -> None:
         """Readers see a newer position, because it is committed."""
@@ -181,7 +185,7 @@ class FeedConsumer:
             await self._fetch_lost()
         if self._has_gap:
             is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
-            if is_enough and (start := await self._catch_up.run()):
+            if is_enough and (start := await self._catch_up.run(self._wait_to_resume)):
                 await self._enter(start, {})
             else:
                 self._resync = True
@@ -195,6 +199,20 @@ class FeedConsumer:
                 # Without a position the next attempt comes anyway, and may go on with a bulk copy.
                 self._resync |= self._catalogue.position(self._store.committed()) is not None
                 raise
+
+    async def _wait_to_resume(self, error: Exception) -> None:
+        """Pause after a failed page of images, so that the read goes on there and keeps the earlier pages.
+
+        Raises RegistryAway if the registry that responds afterwards may have another history.
+        """
+        self.last_error = str(error)
+        await asyncio.sleep(self._limits.retry_delay_min_s)
+        self._heard.clear()
+        # A heartbeat shows that the link is back. But an observer may serve pages while no heartbeat succeeds.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.retry_delay_max_s):
+                await self._heard.wait()
+        await self._history.settle()
 
     async def _fetch_lost(self) -> None:
         """The images are from the catalogue's position or later, and the changefeed is closed: as in a bootstrap."""
@@ -219,8 +237,8 @@ class FeedConsumer:
             await self._learning.read_some(position)
 
     def _interrupt(self) -> None:
-        if self._idle is not None and not self._idle.expired():
-            self._idle.reschedule(0)
+        if self._idle is not None:
+            self._idle.expire()
 
     async def _consume(self) -> bool:
         """Follow the feed; returns whether it was closed to learn projects."""
@@ -250,8 +268,9 @@ class FeedConsumer:
             if has_caught_up and self._learning.has_work:
                 return True
             # During a back-fill the registry may scan many images before the next message; its requests have deadlines.
+            limit_s = (lambda: math.inf) if filling else self._silence_max_s
             try:
-                async with asyncio.timeout(None if filling else self._silence_max_s()) as waiting:
+                async with IdleTimeout(limit_s, self._source.feed_progress) as waiting:
                     self._idle = waiting if has_caught_up else None
                     message = await anext(messages, None)
             except TimeoutError:
@@ -337,12 +356,14 @@ class FeedConsumer:
         start: Position | None = None
         self._state.is_current = False
         source = self._learning if self._learning.is_on else self._source
-        async for chunk in source.bootstrap():
+        async for chunk in source.bootstrap(self._wait_to_resume):
             if start is None:
                 start = chunk["start"]
                 await self._check_epoch(start)
                 if await self._copied(start, chunk.get("total", 0)):
                     return await self._enter(start, set_aside)
+            if chunk["start"][0] != start[0]:
+                raise FeedGone(f"epoch {chunk['start'][0]} instead of {start[0]}")
             self._check_start(start)
             self._intake.images(chunk["images"], start[1])
             await self._store.durable()

@@ -1,29 +1,31 @@
 """The batches that are on their way to the registry. Their answers are taken in order.
 
-Batches share the link, so on a thin one several would all time out where one gets through. Their number begins at one,
-grows with each quick answer, and shrinks with each slow one.
+The first batch goes alone, and so does the first after a failure: it measures the link, and the size of the following
+batches depends on the result.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from raftreg.wan.batch_size import BatchSize
+from raftreg.wan.paths import Paths
 from zonegw.config.limits import Limits
+from zonegw.errors import RegistryAway
 from zonegw.records import OperationResult, SessionOperation
 from zonegw.sync.batches import Batch
 
 # Gateway, link, leader and followers then all have work at the same time.
 BATCHES_MAX = 4
-# An answer within this part of `uplink_attempt_s` is quick: it would be in time with twice the load.
-_QUICK_PART = 0.4
 
 Send = Callable[[str, list[SessionOperation]], Awaitable[list[OperationResult]]]
 
 
 class InFlight:
-    """`batches` are those whose answers were not taken yet, the oldest first."""
+    """`batches` are those whose answers were not taken yet, the oldest first. `size` is that of the next one."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, paths: Paths) -> None:
+        self.size = BatchSize(limits.session_window, paths)
         self._limits = limits
         self.batches: deque[Batch] = deque()
         self._requests: deque[asyncio.Task[list[OperationResult] | Exception]] = deque()
@@ -53,16 +55,17 @@ class InFlight:
             results = await send(session, operations)
         except Exception as error:  # it matters only if all earlier batches succeed
             return error
-        if clock() - began > _QUICK_PART * self._limits.uplink_attempt_s:
-            self._allowed = max(1, self._allowed - 1)
-        elif batch.is_full:
-            self._allowed = min(BATCHES_MAX, self._allowed + 1)
+        self.size.record_success(len(batch.writes), clock() - began)
+        if batch.is_full:
+            self._allowed = BATCHES_MAX
         return results
 
     async def take(self) -> list[OperationResult]:
         """The results of the oldest batch. Raises what its request does."""
         results = await self._requests[0]
         if isinstance(results, Exception):
+            if isinstance(results, RegistryAway) and len(self.batches[0].writes) > 1:
+                self.size.record_failure()
             raise results
         self.batches.popleft()
         self._requests.popleft()

@@ -17,7 +17,7 @@ from zonegw.database import learnt, level
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Unavailable
 from zonegw.records import BootstrapChunk, Position
-from zonegw.sync.bulk_reads import Part
+from zonegw.sync.bulk_reads import OnFailure, Part
 from zonegw.sync.intake import Intake
 from zonegw.sync.registry_images import is_valid
 from zonegw.sync.tenant_set import TenantSet
@@ -99,14 +99,14 @@ class Learning:
 
     # Reading images.
 
-    async def bootstrap(self) -> AsyncIterator[BootstrapChunk]:
+    async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
         """All images that the catalogue is to hold."""
         zone = self._config.zone
         parts = deque([Part("visibility", "public"), Part("visibility", "community"), Part("held_by", EVERY_ZONE)])
         parts += [Part("home_zone", zone), Part("held_by", zone)]
         parts += (part for project in self._followed for part in _parts_of(project))
         while parts:
-            chunk, done, after = await self._page(parts)
+            chunk, done, after = await self._page(parts, on_failure)
             yield chunk
             _advance(parts, done, after)
 
@@ -130,8 +130,8 @@ class Learning:
             _advance(self._parts, done, after)
             await self._store.durable()
 
-    async def _page(self, parts: deque[Part]) -> tuple[BootstrapChunk, int, str]:
-        chunk, done, after = await self._uplink.bulk.selection(list(islice(parts, PARTS_MAX)))
+    async def _page(self, parts: deque[Part], on_failure: OnFailure | None = None) -> tuple[BootstrapChunk, int, str]:
+        chunk, done, after = await self._uplink.bulk.selection(list(islice(parts, PARTS_MAX)), on_failure)
         chunk["images"] = [image for image in chunk["images"] if not is_valid(image) or self._uplink.shows(image)]
         return chunk, done, after
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 
+from raftreg.wan.paths import Paths
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, pack, unpack
@@ -26,6 +27,8 @@ SHARED_ROWS_FACTOR = 8
 KEPT_MAX_BYTES = 16 << 20
 # The feed may be quicker than the answer. While it waits, it holds back the changes of others.
 ANSWER_WAIT_MAX_S = 1.0
+# On a slow link the answer takes much longer than the mark. The consumer's own timeout is longer still.
+_ANSWER_WAIT_STALLS = 2
 # For how long the feed is read in full, at least. Each switch costs a connection.
 FULL_MIN_S = 10.0
 
@@ -38,9 +41,17 @@ class OwnChanges:
     """Joins the answers that the drainer gets with the feed that the consumer reads."""
 
     def __init__(
-        self, store: Store, queue: WriteQueue, catalogue: Catalogue, intake: Intake, history: History, limits: Limits,
+        self,
+        store: Store,
+        queue: WriteQueue,
+        catalogue: Catalogue,
+        intake: Intake,
+        history: History,
+        limits: Limits,
         pauses: Pauses,
-    ) -> None:  # fmt: skip
+        paths: Paths,
+    ) -> None:
+        self._paths = paths
         self._pauses = pauses
         self._store = store
         self._queue = queue
@@ -135,7 +146,7 @@ class OwnChanges:
             return False
         self._answered.clear()
         try:
-            async with asyncio.timeout(ANSWER_WAIT_MAX_S):
+            async with asyncio.timeout(max(ANSWER_WAIT_MAX_S, _ANSWER_WAIT_STALLS * self._paths.stall_s)):
                 return await self._answered.wait()
         except TimeoutError:
             return self._answered.is_set()

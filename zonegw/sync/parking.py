@@ -3,19 +3,23 @@
 A refused write is parked in the transaction that applies the refusal. Its many dependents, and all pending writes of a
 lost session, are parked by jobs: a bounded number of writes per transaction. Nothing is sent before the jobs are done,
 and a restart continues them.
+
+Dependents that were sent already are parked when their own refusals arrive. The unsent ones then come last, since the
+overlay gives up the writes of an image only in their order.
 """
 
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TypedDict, final
 
-from zonegw.config.limits import Limits
+from zonegw.config.limits import SESSION_WINDOW_MAX, Limits
 from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
-from zonegw.database.write_queue import PendingWrite, Session, WriteQueue
+from zonegw.database.write_queue import PARKED_BEHIND, PendingWrite, Session, WriteQueue
 from zonegw.errors import Conflict
 from zonegw.records import ParkedRow, Refusal
 
+PREDECESSOR_REFUSED = "predecessor_refused"
 _JOBS = b"parking"
 
 
@@ -45,11 +49,21 @@ def check_done(txn: Txn) -> None:
         raise Conflict("writes are still being parked: try again in a moment")
 
 
-def check_complete(txn: Txn, catalogue: Catalogue, head: ParkedRow) -> None:
+def check_complete(txn: Txn, queue: WriteQueue, catalogue: Catalogue, head: ParkedRow) -> None:
     """Raises Conflict if writes that depend on the parked write `head` may still be parked behind it."""
     check_done(txn)
-    if head["write"]["command"]["op"] == "create_image" and catalogue.has_pending(txn, head["write"]["uuid"]):
+    write = PendingWrite(**head["write"])
+    is_needed_create = write.command["op"] == "create_image" and catalogue.has_pending(txn, write.uuid)
+    if is_needed_create or has_sent_dependent(txn, queue, catalogue, write):
         raise Conflict("the registry has yet to answer later writes to the image: try again after that")
+
+
+def has_sent_dependent(txn: Txn, queue: WriteQueue, catalogue: Catalogue, write: PendingWrite) -> bool:
+    """Whether the image's next pending write was sent with `write` among its predecessors."""
+    for position in catalogue.pending_positions(txn, write.uuid, write.position, 1):
+        if (following := queue.get(txn, position)) is not None:
+            return write.sequence in following.predecessors()
+    return False
 
 
 class Parking:
@@ -65,7 +79,11 @@ class Parking:
         """Park a refused write and its dependents; returns what was parked."""
         create = self._catalogue.pending_create(txn, write.uuid)
         behind = create["position"] if create is not None and create["state"] == "parked" else None
+        if reason["code"] == PREDECESSOR_REFUSED and (head := self._parked_head(txn, write)) is not None:
+            behind = head
+            reason = PARKED_BEHIND
         self._name_image(txn, write)
+        self._include_own_changes(txn, write)
         self._queue.park(txn, session, write, self._dated(txn, write, reason), behind)
         return self._park_followers(txn, write, behind)
 
@@ -73,11 +91,32 @@ class Parking:
         """Park a write that the registry rejected as malformed, and its dependents. It gets no sequence.
         Returns what was parked."""
         self._name_image(txn, write)
+        self._include_own_changes(txn, write)
+        self.hold_dependents(txn)
         self._queue.retract(txn, session, write, self._dated(txn, write, reason))
         return self._park_followers(txn, write, None)
 
+    def hold_dependents(self, txn: Txn) -> None:
+        """Call this before sent writes lose their sequences: those with a parked predecessor must not leave alone."""
+        jobs: dict[str, ImageJob] = {}
+        for write in takewhile(lambda write: write.sequence is not None, self._queue.pending(txn)):
+            if (head := self._parked_head(txn, write)) is not None:
+                jobs.setdefault(write.uuid, {"uuid": write.uuid, "head": head, "after": write.position - 1})
+        self._save(txn, [*self._jobs(txn), *jobs.values()])
+
+    def _parked_head(self, txn: Txn, write: PendingWrite) -> int | None:
+        """Return the first position of the parked chain that has the write's last predecessor, if that is parked."""
+        if predecessors := write.predecessors():
+            earliest = max(0, write.position - SESSION_WINDOW_MAX - 1)
+            for row in self._queue.parked_of(txn, write.uuid, earliest, reverse=True):
+                if row["write"]["sequence"] == predecessors[-1]:
+                    return row["behind"] or row["write"]["position"]
+        return None
+
     def _park_followers(self, txn: Txn, write: PendingWrite, behind: int | None) -> list[PendingWrite]:
         self._catalogue.park(txn, write.uuid, write.position)
+        if has_sent_dependent(txn, self._queue, self._catalogue, write):
+            return [write]
         head = write.position if behind is None else behind
         return [write, *self._follow(txn, {"uuid": write.uuid, "head": head, "after": write.position})]
 
@@ -150,11 +189,13 @@ class Parking:
             command["image"] = command["image"] | {"number": registered["number"]}
 
     def _include_own_changes(self, txn: Txn, write: PendingWrite) -> None:
-        """Advance the base version of an unsent update over this zone's earlier changes, which are not remembered for
+        """Advance the base version of an update over this zone's earlier changes, which are not remembered for
         long: a later retry must not take them for another client's."""
         command = write.command
-        if command["op"] != "update_image" or "base_version" not in command or write.sequence is not None:
+        if command["op"] != "update_image" or "base_version" not in command:
             return
+        if write.sequence is not None and not write.predecessors():
+            return  # its base was advanced when it was sent
         if write.epoch == self._catalogue.epoch(txn):
             command["base_version"] = self._catalogue.base_for(
                 txn, write.uuid, command["base_version"], overlay.written(command)

@@ -76,7 +76,7 @@ class Retries:
         override what others have changed since. `also` is done in the same transaction. Raises Conflict while writes
         are being parked."""
         with self.store.transaction() as txn:
-            parking.check_complete(txn, self.catalogue, head)
+            parking.check_complete(txn, self.queue, self.catalogue, head)
             if self.queue.parked_at(txn, head["write"]["position"]) is None:
                 return 0  # another retry was faster
             rows = list(self.queue.chain(txn, head))

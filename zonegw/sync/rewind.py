@@ -153,6 +153,8 @@ class Rewind:
         sent = unpack(write.payload or b"")
         if command["op"] == "update_image" and "base_version" in sent:  # it includes this zone's own earlier changes
             command["base_version"] = sent["base_version"]
+            if "follows" in sent and ack["version"] is not None:  # the restored registry may have its predecessors
+                command["base_version"] = ack["version"] - 1
         self._queue.put_back(txn, write)
         self._catalogue.restore_patch(
             txn, write.uuid, overlay.patch_of(write.position, write.enqueued_us, write.command)

@@ -124,6 +124,7 @@ class Sessions:
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")
+                self.parking.hold_dependents(txn)
                 self.rewind.begin(txn, session, answer)
                 logger.warning("the registry is in epoch %d now: %d IDs sealed", session.epoch, sealed)
         if lost:

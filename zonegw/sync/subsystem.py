@@ -18,6 +18,7 @@ from zonegw.sync.held_projects import HeldProjects
 from zonegw.sync.history import History
 from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.learning import Learning
+from zonegw.sync.link_monitor import LinkMonitor
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.retirement import Retirement
@@ -25,14 +26,14 @@ from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
-from zonegw.sync.uplink import Uplink, renewed_certificate
+from zonegw.sync.uplink import LINK_FIGURES, Uplink, renewed_certificate
 from zonegw.sync.zones import Zones
 
 
 class Sync(Subsystem):
     """`holder` has the gateway's certificate."""
 
-    OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s")
+    OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s", *LINK_FIGURES)
 
     def __init__(
         self, db: Database, blobs: Blobs, uplink: Uplink, data: DataLifecycle, holder: Holder | None,
@@ -44,12 +45,13 @@ class Sync(Subsystem):
         uplink.expect_zones(self.zones.count())
         self.retirement = Retirement(store, uplink, limits, db.now_us)
         self.revocations = Revocations(store, uplink, holder, limits) if holder else None
+        self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client.traffic)
         self.level = level.Keeper(store, uplink)
         history, pauses = History(store, catalogue, uplink, clock=db.clock), Pauses(store, db.clock)
         uplink.on_position(history.compare)
         self.sessions = Sessions(db, history, uplink, new_uuid)
         self.intake = Intake(store, catalogue, data, db.quarantine, limits)
-        own = OwnChanges(store, queue, catalogue, self.intake, history, limits, pauses)
+        own = OwnChanges(store, queue, catalogue, self.intake, history, limits, pauses, uplink.paths)
         self.drainer = Drainer(db, uplink, self.sessions, data, metrics, own, pauses)
         self.retries = Retries(store, queue, catalogue, db.quarantine, limits, on_queued=self.drainer.wake)
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
@@ -76,10 +78,13 @@ class Sync(Subsystem):
     def document(self) -> dict[str, Any]:
         read = self._db.store.committed()
         return {
-            "staleness_s": self.feed.staleness_s(), "feed_resyncs": self.feed.resyncs,
-            "bulk_copy": bulk_copy.document(read), "heartbeat_unanswered_s": self.uplink.unanswered_s(),
+            "staleness_s": self.feed.staleness_s(),
+            "feed_resyncs": self.feed.resyncs,
+            "bulk_copy": bulk_copy.document(read),
+            "heartbeat_unanswered_s": self.uplink.unanswered_s(),
             "reoffers": self.sessions.rewind.reoffers(read),
-        }  # fmt: skip
+            **self._link_monitor.document(),
+        }
 
     def problems(self) -> Problems:
         holder, revocations = self._holder, self.revocations
@@ -90,4 +95,10 @@ class Sync(Subsystem):
 
     def zone_problems(self) -> Problems:
         drain, feed = self.drainer.last_error, self.feed.last_error
-        return {"uplink": self.uplink.last_error, "drain": drain, "feed": feed, "ids": self.sessions.grant_error}
+        return {
+            "uplink": self.uplink.last_error,
+            "drain": drain,
+            "feed": feed,
+            "ids": self.sessions.grant_error,
+            "link": self._link_monitor.problem(),
+        }

@@ -11,6 +11,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 
 import msgspec
@@ -27,6 +28,7 @@ from raftreg.service.findings import Finding
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.public_images import Holdings
 from raftreg.state.schema import Project
+from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import (
@@ -50,12 +52,12 @@ from zonegw.records import (
     SessionOperation,
 )
 from zonegw.sync import copy_records, registry_images
-from zonegw.sync.bulk_reads import BulkReads
+from zonegw.sync.bulk_reads import BulkReads, OnFailure
 from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
 
-FEATURE_LEVEL = 6
+FEATURE_LEVEL = 7
 """The highest feature level of the registry that this gateway understands; the registry does not rise above it while
 the gateway is live."""
 
@@ -68,6 +70,7 @@ _DOUBLINGS_MAX = 8
 _REASON_S = 0.5
 
 _REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand", "unregistered_images")
+LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
 StatusSource = Callable[[], dict[str, Any]]
@@ -83,7 +86,7 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
     return Client(
         config.endpoints, ssl=context, headers=None if tls else names, deadline_s=limits.uplink_deadline_s,
         attempt_s=limits.uplink_attempt_s, connect_s=limits.uplink_connect_s,
-        learnt=config.data_dir / "registry-endpoints.json", spares_leader=True,
+        learnt=config.data_dir / "registry-endpoints.json", spares_leader=True, adaptive=True,
         any_cluster=True,  # `History` checks that, and remembers it across restarts
     )  # fmt: skip
 
@@ -99,8 +102,8 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
     try:
         document = status()
         figures = {
-            name: round(min(max(value, 0), FIGURE_MAX), 2)
-            for name in _REPORTED
+            name: round(min(max(value, 0), FIGURE_MAX), 3)
+            for name in (*_REPORTED, *LINK_FIGURES)
             if (value := document.get(name)) is not None
         }
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
@@ -127,12 +130,15 @@ class Uplink:
         self._limits = config.limits
         self._client = client or _registry_client(config, holder)
         self._holder = holder
+        self.paths = self._client.paths
+        self.traffic = self._client.traffic
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
         self.bulk = BulkReads(self._client, _translated)
         self.takeover = Takeover(self._client, config.zone, _translated)
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
-        self._round_trip_s = 0.0
+        # How long the last successful heartbeat took.
+        self.round_trip_s = 0.0
         self._has_relays = False
         self._start_at: float | None = float("-inf") if was_up else None
         self._knocking = asyncio.Lock()
@@ -226,7 +232,8 @@ class Uplink:
                 self._unanswered_since = age_now()
             try:
                 deadline_s = self._beat_max_s()
-                async with asyncio.timeout(deadline_s + (0 if self.up else _REASON_S)):
+                # Not `asyncio.timeout`: the round trip may be measured only during this heartbeat.
+                async with IdleTimeout(partial(self.paths.extend_deadline, deadline_s + (0 if self.up else _REASON_S))):
                     await self._beat(deadline_s, status)
                 self._unanswered_since = None
                 self._settle(None)
@@ -254,7 +261,7 @@ class Uplink:
         if not self.up:
             return self._limits.uplink_deadline_s + 4 * self._slack_s
         deadline_s = self._limits.heartbeat_deadline_s
-        return deadline_s + min(2 * self._round_trip_s, deadline_s) + self._pause_s
+        return deadline_s + min(2 * self.round_trip_s, deadline_s) + self._pause_s
 
     async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
@@ -282,7 +289,7 @@ class Uplink:
         if "zones" in lease:
             self.expect_zones(lease["zones"])
             self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
-        self._round_trip_s = age_now() - asked
+        self.round_trip_s = age_now() - asked
         level = lease.get("level", 1)
         if "relay" not in lease:
             self.level = level
@@ -497,12 +504,16 @@ class Uplink:
             done = await self._client.set_metadef(namespace, definition, base_revision=base_revision)
             return done["revision"]
 
-    async def bootstrap(self) -> AsyncIterator[BootstrapChunk]:
+    async def bootstrap(self, on_failure: OnFailure | None = None) -> AsyncIterator[BootstrapChunk]:
         """All images of the configured tenants."""
         with _translated():
-            async for chunk in self._client.bootstrap(wanted=self._wanted):
+            async for chunk in self._client.bootstrap(wanted=self._wanted, on_failure=on_failure):
                 images = cast("list[Image]", chunk["images"])
                 yield {"images": images, "start": _position(chunk["start"]), "total": chunk.get("total", 0)}
+
+    def feed_progress(self) -> object:
+        """Return a value that changes while the changefeed receives data."""
+        return self._client.feed_progress
 
     def want(self, learnt: frozenset[str] | None) -> None:
         """Choose the filter of the next changefeed: that of this zone with these projects, or None for all images."""

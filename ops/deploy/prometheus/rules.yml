@@ -264,6 +264,14 @@ groups:
           summary: "The write queue of zone {{ $labels.zone }} is nearly full, or has a write that is over an hour old."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonequeuelong
 
+      - alert: ZoneLinkOverloaded
+        expr: max by (zone) (max_over_time(zonegw_error{part="link"}[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The load of zone {{ $labels.zone }} exceeds its link to the registry."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonelinkoverloaded
+
       - alert: ZoneImageNumbersLow
         expr: max by (zone) (zonegw_ids_low) == 1
         for: 10m
@@ -378,7 +386,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|damage|scrub throughput"} == 1
+          zonegw_error{part!~"disk|link|damage|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

@@ -6,6 +6,8 @@ const UNKNOWN = "–";
 export const STALE_S = 10;
 /** A zone whose heartbeat, or its answer, is later than this has no contact. Its lease lasts much longer. */
 export const LATE_S = 1;
+/** The same for a zone with this status or report. On a long link, one lost packet delays a heartbeat by seconds. */
+export const lateAfterS = (figures) => Math.max(LATE_S, 4 * (figures?.link_round_trip_s ?? 0));
 /** A copy may be missing for so long, as in the alerts ReplicationLags and ServersWithoutCopy. */
 export const LAGS_S = 6 * 3600;
 
@@ -20,6 +22,16 @@ export function duration(seconds) {
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   if (seconds < 172800) return `${Math.round(seconds / 3600)} h`;
   return seconds < 365 * 86400 ? `${Math.round(seconds / 86400)} days` : "> 1 year";
+}
+
+export function roundTrip(seconds) {
+  return seconds === null || seconds === undefined ? UNKNOWN : `${count(Math.round(seconds * 1000))} ms`;
+}
+
+export function bitRate(bytesPerSecond) {
+  if (bytesPerSecond === null || bytesPerSecond === undefined) return UNKNOWN;
+  const kbit = (bytesPerSecond * 8) / 1000;
+  return kbit < 1000 ? `${Math.round(kbit)} kbit/s` : `${(kbit / 1000).toFixed(1)} Mbit/s`;
 }
 
 export function bytes(value) {

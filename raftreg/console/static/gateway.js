@@ -1,7 +1,7 @@
 // What the page shows of a zone. It is served as source.js; registry.js has the same exports.
 
 import { ask } from "./api.js";
-import { bytes, count, counted, duration, LATE_S, STALE_S } from "./format.js";
+import { bitRate, bytes, count, counted, duration, LATE_S, lateAfterS, roundTrip, STALE_S } from "./format.js";
 
 const CHANGES_MAX = 10;
 const ALL = { "X-Zonegw-Attributes": "all" };
@@ -23,7 +23,8 @@ export const filters = { owner: "owner", tag: "tag", status: "status", zone: "st
 export async function overview() {
   const { zone, state: own, staleness_s: staleness, user, project, status } = await ask("zonegw/v1/overview");
   // The gateway itself waits longer before it gives the link up, since tenants notice that.
-  const lateInS = ["online", "catching-up"].includes(own) ? LATE_S - (status?.heartbeat_unanswered_s ?? 0) : Infinity;
+  const isConnected = ["online", "catching-up"].includes(own);
+  const lateInS = isConnected ? lateAfterS(status) - (status?.heartbeat_unanswered_s ?? 0) : Infinity;
   const state = lateInS < 0 ? "heartbeat late" : own;
   const [tone, trouble] =
     state === "online" && staleness > STALE_S
@@ -45,7 +46,7 @@ export async function overview() {
 }
 
 function withStatus(board, status) {
-  const { group, parked, queue_depth: depth, queue_oldest_s: oldest } = status;
+  const { group, parked, queue_depth: depth } = status;
   const own = group?.name ?? status.gateway;
   answers.set(own, { status, at: Date.now() });
   const cards = group
@@ -64,7 +65,13 @@ function withStatus(board, status) {
     problems,
     tiles: [
       ...board.tiles,
-      { label: "Queue", value: count(depth), note: oldest !== null && `oldest ${duration(oldest)}`, trend: depth },
+      { label: "Queue", value: count(depth), note: queueNote(status), trend: depth },
+      {
+        label: "Round trip",
+        value: roundTrip(status.link_round_trip_s),
+        note: `↑ ${bitRate(status.link_sent_bytes_per_s)} ↓ ${bitRate(status.link_received_bytes_per_s)}`,
+        tone: status.errors.link ? "warn" : null,
+      },
       { label: "Parked", value: count(parked), tone: parked ? "warn" : null },
       {
         label: "ID runway",
@@ -77,6 +84,11 @@ function withStatus(board, status) {
     groups: [{ title: "Gateways", cards }],
     parked,
   };
+}
+
+function queueNote({ queue_oldest_s: oldest, drain_estimate_s: estimate }) {
+  if (oldest === null) return false;
+  return `oldest ${duration(oldest)}${estimate ? `, drains in ${duration(estimate)}` : ""}`;
 }
 
 // Behind a balancer, the gateways of a group answer in turns. Each one's last status counts for a while.

@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { baseImageCards } from "./distribution.js";
-import { bytes, count, counted, duration, LATE_S, moment, STALE_S } from "./format.js";
+import { bitRate, bytes, count, counted, duration, LATE_S, lateAfterS, moment, roundTrip, STALE_S } from "./format.js";
 import { costCards, ruleCard } from "./replication.js";
 import { serversPart } from "./servers.js";
 
@@ -122,9 +122,13 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
       ["Queue", count(report.queue_depth)],
       ["Parked", count(report.parked)],
       ["ID runway", report.runway_s === null ? `${count(report.ids_on_hand)} IDs` : duration(report.runway_s)],
+      ["Round trip", roundTrip(report.link_round_trip_s)],
+      ["Drains in", duration(report.drain_estimate_s || null)],
+      ["Sent", bitRate(report.link_sent_bytes_per_s)],
+      ["Received", bitRate(report.link_received_bytes_per_s)],
     ];
   }
-  const lateInS = (report?.every_s ?? LATE_S) + LATE_S - silent;
+  const lateInS = (report?.every_s ?? LATE_S) + lateAfterS(report) - silent;
   if (!live || lateInS < 0) {
     const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease expired at ${moment(since / 1000)}`;
     card.note = `${how}.${report ? " These are its last figures." : ""}`;

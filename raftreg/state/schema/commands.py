@@ -118,6 +118,7 @@ class UpdateImage(_Command):
     remove_members: NotRequired[list[str]]
     late_hashes: NotRequired[bool]
     undeleted: NotRequired[Undeleted]
+    follows: NotRequired[list[int]]
 
 
 class DeleteImage(_Command):
@@ -128,6 +129,7 @@ class DeleteImage(_Command):
     base_version: NotRequired[int | None]
     force: NotRequired[bool]
     rotated: NotRequired[bool]
+    follows: NotRequired[list[int]]
 
 
 class ImportImage(_Command):

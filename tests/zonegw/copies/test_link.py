@@ -1,5 +1,6 @@
 """Frames, lists of chunks and journals, with input that no working gateway sends and links that break anywhere."""
 
+import asyncio
 import io
 import random
 import struct
@@ -64,6 +65,9 @@ def test_invalid_lists_are_refused():
 class BreakingLink:
     def __init__(self, chance):
         self.chance, self.has_sent = chance, False
+
+    def timeout(self, zone, configured_s):
+        return asyncio.timeout(configured_s)
 
     def read(self, zone, key, offset):
         return self.read_ranges(zone, key, [(offset, len(DATA))])

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg.wan.paths import Paths
 from tests.harness.gateway import running, settings, until
 from zonegw.access.identity import Identity
 from zonegw.access.visibility import may_see
@@ -218,11 +219,15 @@ class Registry:
     """Sends one image that this gateway can't process, and one that it can."""
 
     slack_s = 0
+    paths = Paths()
 
     def __init__(self) -> None:
         self.bad, self.good = image(name="bad", created_at="2026-12-17"), image(name="good")
 
-    async def bootstrap(self) -> AsyncIterator[Any]:
+    def feed_progress(self) -> None:
+        return None
+
+    async def bootstrap(self, on_failure: Any) -> AsyncIterator[Any]:
         yield {"start": (1, 4), "images": [self.bad]}
 
     async def metadefs(self) -> list[Any]:

@@ -18,6 +18,7 @@ from zonegw.errors import DataUnavailable
 # Each page costs two round trips, and its missing ranges must fit into the body of a request.
 PAGE_BYTES = 64 << 20
 _ROW = struct.Struct(">32sI")
+ROW_BYTES = _ROW.size
 # Twice a page of the smallest chunks.
 LIST_BYTES_MAX = 32_768 * _ROW.size
 

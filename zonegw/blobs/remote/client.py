@@ -9,7 +9,7 @@ import asyncio
 import ssl
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 from functools import partial
 from typing import Any, TypeVar
 
@@ -21,6 +21,10 @@ from raftreg.credentials.holder import Holder
 from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
 from raftreg.service.causes import cause_of
+from raftreg.wan.connector import Connector, RequestTimeout, StaleConnection, address_of
+from raftreg.wan.idle_timeout import IdleTimeout
+from raftreg.wan.pacing import Pacing
+from raftreg.wan.paths import Paths
 from zonegw.blobs.remote import frames, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
 from zonegw.blobs.remote.chunk_lists import Summary
@@ -61,6 +65,10 @@ class ZoneFails(DataUnavailable):
 
 class ZoneBusy(DataUnavailable):
     """The zone sends as many streams to this one as it allows."""
+
+
+class Interrupted(DataUnavailable):
+    """The connection broke or stalled during a transfer. What has arrived is valid."""
 
 
 class NotThere(DataUnavailable):
@@ -105,6 +113,12 @@ class InterzoneClient:
         # Store names by zone, from its last answer.
         self.store_names: dict[str, list[str]] = {}
         self.traffic = Traffic()
+        self.pacing = Pacing()
+        self._paths: defaultdict[str, Paths] = defaultdict(Paths)
+
+    def timeout(self, zone: str, configured_s: float) -> IdleTimeout:
+        """Return a timeout for a short exchange with the zone, which grows with the round trip to it."""
+        return IdleTimeout(partial(self._paths[zone].extend_deadline, configured_s))
 
     def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
         """The data of `key` from `offset` on, from the first gateway of the zone that has them. Raises DataUnavailable,
@@ -133,8 +147,8 @@ class InterzoneClient:
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.
-                async with asyncio.timeout(
-                    self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
+                async with self.timeout(
+                    zone, self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
                 ):
                     response = await self._get(endpoint, zone, path, offset, body)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
@@ -147,11 +161,11 @@ class InterzoneClient:
                 read = partial(response.content.read, limits.data_chunk_bytes)
                 pieces = frames.unpacked if response.content_type == frames.CONTENT_TYPE else incoming
                 try:
-                    async for piece in pieces(read, limits.fetch_idle_max_s, limits.transfer_bytes_per_s_min):
+                    async for piece in pieces(read, self._idle_max_s(zone), limits.transfer_bytes_per_s_min):
                         self.traffic.received[zone] += link_bytes(piece)
                         yield piece
                 except (TimeoutError, aiohttp.ClientError, OSError) as error:
-                    raise DataUnavailable(f"zone {zone} interrupted the transfer", cause=error) from error
+                    raise Interrupted(f"zone {zone} interrupted the transfer", cause=error) from error
             return
         raise problem
 
@@ -190,8 +204,10 @@ class InterzoneClient:
             if store not in ready.takes_orders:
                 return None
             headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
+            url = f"{endpoint}{ORDERS_PATH}/{key}"
+            timeout = aiohttp.ClientTimeout(sock_read=self._idle_max_s(zone))
             try:
-                async with await self._request(zone, "POST", f"{endpoint}{ORDERS_PATH}/{key}", headers=headers) as got:
+                async with await self._request(zone, "POST", url, headers=headers, timeout=timeout) as got:
                     answer = await whole_body(got, _ORDER_BYTES_MAX)
                 if got.status != 200:
                     raise _refusal(zone, got.status, answer)
@@ -250,7 +266,7 @@ class InterzoneClient:
         """Withdraw uploaded data. It is no error if they are gone, or are not this zone's to withdraw any more."""
         endpoint, _ = await self._first_ready(zone)
         try:
-            async with asyncio.timeout(self._answer_max_s):
+            async with self.timeout(zone, self._answer_max_s):
                 status, answer = await self._ask(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"zone {zone} can't be reached", cause=error) from error
@@ -260,7 +276,7 @@ class InterzoneClient:
     async def reaches(self, zone: str) -> bool:
         """Whether a gateway of the zone answers within `store_probe_max_s`."""
         try:
-            async with asyncio.timeout(self._limits.store_probe_max_s):
+            async with self.timeout(zone, self._limits.store_probe_max_s):
                 await self._first_ready(zone)
         except (TimeoutError, DataUnavailable):
             return False
@@ -277,7 +293,7 @@ class InterzoneClient:
         raise problem
 
     async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
-        async with asyncio.timeout(self._answer_max_s):
+        async with self.timeout(zone, self._answer_max_s):
             status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
         if status != 200 or (found := _decoded(zone, answer, _Ready)).zone != zone:
             raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
@@ -293,18 +309,38 @@ class InterzoneClient:
         if (request_id := request_log.CURRENT_ID.get()) is not None:
             options["headers"] = options.get("headers", {}) | {request_log.HEADER: request_id}
         try:
-            return await self._session(zone).request(method, url, allow_redirects=False, **options)
+            return await self._send(zone, method, url, options)
         except ValueError as error:
             if isinstance(error, aiohttp.ClientError):
                 raise
             raise aiohttp.InvalidURL(url, str(error)) from error  # a host or a user name that can't be encoded
 
+    async def _send(self, zone: str, method: str, url: str, options: dict[str, Any]) -> aiohttp.ClientResponse:
+        """Wait for the headers of a response. A request on a connection that a NAT has forgotten is sent again."""
+        send = partial(self._session(zone).request, method, url, allow_redirects=False, **options)
+        if method == "PUT":  # its body can't be repeated, and has its own timeouts
+            return await send()
+        path = self._paths[zone][address_of(url)]
+        timeout = RequestTimeout(path, self._limits.fetch_idle_max_s, retries_stale=True)
+        try:
+            async with timeout:
+                response = await send()
+        except StaleConnection:
+            timeout = RequestTimeout(path, self._limits.fetch_idle_max_s)
+            async with timeout:
+                response = await send()
+        path.record_at_most(timeout.elapsed_s)
+        return response
+
+    def _idle_max_s(self, zone: str) -> float:
+        return self._paths[zone].extend_deadline(self._limits.fetch_idle_max_s)
+
     def _session(self, zone: str) -> aiohttp.ClientSession:
         if zone not in self._sessions:
-            idle = self._limits.fetch_idle_max_s
+            paths = self._paths[zone]
             self._sessions[zone] = aiohttp.ClientSession(
-                connector=_Connector(zone, self._ssl) if self._ssl else None,
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=idle, sock_read=idle),
+                connector=_Connector(zone, self._ssl, paths, self.pacing) if self._ssl else Connector(paths),
+                timeout=aiohttp.ClientTimeout(total=None),
                 auto_decompress=False,
                 cookie_jar=aiohttp.DummyCookieJar(),
             )
@@ -315,21 +351,26 @@ class InterzoneClient:
             await session.close()
 
 
-class _Connector(aiohttp.TCPConnector):
-    """Hands out only connections to gateways of one zone."""
+class _Connector(Connector):
+    """Hands out only connections to gateways of one zone, and paces uploads."""
 
-    def __init__(self, zone: str, context: ssl.SSLContext) -> None:
-        super().__init__(limit=0, ssl=context)
+    def __init__(self, zone: str, context: ssl.SSLContext, paths: Paths, pacing: Pacing) -> None:
+        super().__init__(paths, limit=0, ssl=context)
+        self._pacing = pacing
         self._zone = zone
 
-    async def connect(self, *arguments: Any, **options: Any) -> Connection:
-        connection = await super().connect(*arguments, **options)
+    async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(req, *arguments, **options)
         transport = connection.transport
         if transport is None or not tls.is_gateway(transport.get_extra_info("peercert"), self._zone):
             connection.close()
             raise DataUnavailable(
                 f"zone {self._zone} can't be reached", cause="its endpoint has no certificate of a gateway of the zone"
             )
+        if req.method == "PUT":
+            upload = ExitStack()
+            upload.enter_context(self._pacing.sending(transport, self._zone))
+            connection.add_callback(upload.close)
         return connection
 
 

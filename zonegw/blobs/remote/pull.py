@@ -8,13 +8,13 @@ import asyncio
 import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.remote import chunk_lists, ranges
 from zonegw.blobs.remote.bandwidth import link_bytes
-from zonegw.blobs.remote.client import NotThere, ZoneBusy, ZoneFails
+from zonegw.blobs.remote.client import Interrupted, NotThere, ZoneBusy, ZoneFails
 from zonegw.blobs.remote.expected import Copy
 from zonegw.blobs.remote.journal import Journal
 from zonegw.blobs.remote.link import Link, from_shared_store
@@ -94,15 +94,12 @@ class Pull:
         """The next chunks of the image. None at all if the source can't list them: it has an earlier release, or only
         its shared store answers."""
         while True:
-            source, rows, link = self._source(), bytearray(), self._link
+            source = self._source()
+            link = self._link
             if source.zone in link.shared and link.was_slow(source.zone):
                 return []
             try:
-                body = link.client.read_chunks(source.zone, source.key, start)
-                async with aclosing(self._metered(source, body)) as pieces:
-                    while len(rows) <= chunk_lists.LIST_BYTES_MAX and (piece := await anext(pieces, None)):
-                        rows += piece
-                entries = chunk_lists.parsed(bytes(rows), self.size - start)
+                entries = chunk_lists.parsed(await self._read_list(source, start), self.size - start)
             except DataUnavailable as error:
                 if source.zone in link.shared and not isinstance(error, ZoneBusy):
                     return []
@@ -117,6 +114,20 @@ class Pull:
                 return entries
 
     # One source.
+
+    async def _read_list(self, source: Copy, start: int) -> bytes:
+        """Return a list of chunks. The rows of an interrupted list are kept, as a shorter page."""
+        rows = bytearray()
+        body = self._link.client.read_chunks(source.zone, source.key, start)
+        try:
+            async with aclosing(self._metered(source, body)) as pieces:
+                while len(rows) <= chunk_lists.LIST_BYTES_MAX and (piece := await anext(pieces, None)):
+                    rows += piece
+        except Interrupted:
+            del rows[len(rows) - len(rows) % chunk_lists.ROW_BYTES :]
+            if not rows:
+                raise
+        return bytes(rows)
 
     async def _from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
         """By the first of its ways that has the data."""
@@ -151,7 +162,9 @@ class Pull:
         async with aclosing(body):
             while True:
                 try:
-                    async with asyncio.timeout(None if is_patient else link.limits.store_probe_max_s):
+                    async with (
+                        nullcontext() if is_patient else link.client.timeout(source.zone, link.limits.store_probe_max_s)
+                    ):
                         if (piece := await anext(body, None)) is None:
                             return
                 except (TimeoutError, ZoneAway) as error:

@@ -1,0 +1,123 @@
+"""Shows the operator the link to the registry: its round trip and throughput, and whether it keeps up with the load."""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from zonegw.blobs.remote.traffic import Traffic
+from zonegw.database.subsystem import Database
+from zonegw.records import Position
+from zonegw.sync.uplink import LINK_FIGURES, Uplink
+
+WINDOW_S = 60.0
+"""Figures are averages over this time. It spans several batches on the slowest link."""
+_SAMPLE_EVERY_S = 1.0
+# A backlog counts once its oldest entry has waited so long. Writes in flight on the slowest link are younger.
+_BACKLOG_AGE_S = 30.0
+_ADVICE = "see the runbook `ZoneLinkOverloaded`"
+
+
+class Backlog(NamedTuple):
+    """Counts of the work in one direction: writes to send, or changes to receive."""
+
+    added: int
+    done: int
+
+    @property
+    def size(self) -> int:
+        return max(0, self.added - self.done)
+
+
+class Sample(NamedTuple):
+    time_s: float
+    sent_bytes: int
+    received_bytes: int
+    writes: Backlog
+    changes: Backlog
+
+
+def estimate_drain_s(samples: Sequence[Sample], depth: int) -> float | None:
+    """Return when a queue of `depth` writes will be empty, with new writes included; None unless it shrinks."""
+    if not depth:
+        return 0.0
+    if not samples:
+        return None
+    peak = max(samples, key=lambda sample: sample.writes.size)
+    shrunk = peak.writes.size - samples[-1].writes.size
+    return depth * (samples[-1].time_s - peak.time_s) / shrunk if shrunk > 0 else None
+
+
+def describe_overload(samples: Sequence[Sample]) -> str | None:
+    """Return a message if a backlog has lasted for the whole window and has grown, although work gets through."""
+    if not samples or (span_s := samples[-1].time_s - samples[0].time_s) < WINDOW_S:
+        return None
+    first = samples[0]
+    last = samples[-1]
+    earlier = next(sample for sample in reversed(samples) if last.time_s - sample.time_s >= _BACKLOG_AGE_S)
+    directions = (
+        ("writes in this zone", first.writes, earlier.writes, last.writes),
+        ("changes at the registry", first.changes, earlier.changes, last.changes),
+    )
+    for subject, at_first, at_earlier, at_last in directions:
+        is_late = at_last.done < at_earlier.added
+        is_growing = at_last.size > max(at_first.size, at_earlier.size)
+        if is_late and is_growing and at_first.size and at_last.done > at_first.done:
+            added_per_s = (at_last.added - at_first.added) / span_s
+            done_per_s = (at_last.done - at_first.done) / span_s
+            return (
+                f"the load exceeds the link to the registry: of {added_per_s:.1f} {subject} per second, "
+                f"{done_per_s:.1f} get through; {_ADVICE}"
+            )
+    return None
+
+
+class LinkMonitor:
+    """Takes a sample at heartbeats. `image_traffic` is that with other zones, which usually shares the link."""
+
+    def __init__(self, db: Database, uplink: Uplink, image_traffic: Traffic) -> None:
+        self._db = db
+        self._uplink = uplink
+        self._image_traffic = image_traffic
+        self._samples: deque[Sample] = deque()
+        uplink.on_position(self._sample)
+        uplink.on_link_change(lambda _is_up: self._samples.clear())
+
+    def _sample(self, registry_position: Position, _age_s: float) -> None:
+        db = self._db
+        now = db.clock()
+        if self._samples and now - self._samples[-1].time_s < _SAMPLE_EVERY_S:
+            return
+        read = db.store.committed()
+        queued = db.queue.highest_position(read)
+        position = db.catalogue.position(read)
+        if position is None or not db.feed_state.is_current:
+            position = registry_position  # a copy of the catalogue makes progress without moving its position
+        sample = Sample(
+            time_s=now,
+            sent_bytes=self._uplink.traffic.sent_bytes + self._image_traffic.sent.total(),
+            received_bytes=self._uplink.traffic.received_bytes + self._image_traffic.received.total(),
+            writes=Backlog(queued, queued - db.queue.depth(read)),
+            changes=Backlog(registry_position[1], position[1]),
+        )
+        self._samples.append(sample)
+        while len(self._samples) > 1 and now - self._samples[1].time_s >= WINDOW_S:
+            self._samples.popleft()
+
+    def document(self) -> dict[str, float | None]:
+        """Return the figures for the status. Those that are unknown, as during a partition, are None."""
+        figures: dict[str, float | None] = dict.fromkeys(LINK_FIGURES)
+        depth = self._db.queue.depth(self._db.store.committed())
+        if not depth or self.problem() is None:
+            figures["drain_estimate_s"] = estimate_drain_s(self._samples, depth)
+        if self._uplink.up and self._samples:
+            figures["link_round_trip_s"] = self._uplink.round_trip_s
+        if len(self._samples) > 1:
+            first = self._samples[0]
+            last = self._samples[-1]
+            span_s = last.time_s - first.time_s
+            figures["link_sent_bytes_per_s"] = (last.sent_bytes - first.sent_bytes) / span_s
+            figures["link_received_bytes_per_s"] = (last.received_bytes - first.received_bytes) / span_s
+        return figures
+
+    def problem(self) -> str | None:
+        return describe_overload(self._samples)

@@ -118,6 +118,9 @@ class Connector(aiohttp.TCPConnector):
         """Return a connection, and hand it to the caller's `RequestTimeout`."""
         path = self._paths[req.url.raw_host, req.url.port]
         while True:
+            # aiohttp takes the connection that was idle longest, on which TCP starts slowly again. Offer the latest.
+            if idle := self._conns.get(req.connection_key):
+                idle.rotate()
             connection = await super().connect(req, *arguments, **options)
             assert connection.protocol is not None
             used_at = self._used_at.get(connection.protocol)

@@ -11,6 +11,7 @@ import msgspec
 
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, query_of
 from raftreg.protocol import wire
 from raftreg.wan import compression
@@ -57,6 +58,7 @@ class BulkReads:
 
     def __init__(self, client: Client, translated: Callable[[], AbstractContextManager[None]]) -> None:
         self._client, self._translated = client, translated
+        self._source: Endpoint | None = None
         self._batch_size = BatchSize(_BATCH_ROWS_MAX, client.paths)
         self._page_size = BatchSize(_PAGE_ROWS_MAX, client.paths)
 
@@ -119,14 +121,20 @@ class BulkReads:
                     raise
                 await on_failure(error)
 
+    def _distance_s(self, endpoint: Endpoint) -> float:
+        """Return the round trip by which peers are ranked. The last batch's peer is favoured: TCP starts slowly."""
+        round_trip_s = endpoint.rtt_s or inf
+        return round_trip_s / 2 if endpoint is self._source else round_trip_s
+
     async def _ask(self, attempt: Attempt) -> Any:
         """Ask each peer once, the nearest first."""
         endpoints = self._client.endpoints
         self._client.nearest()  # measures those that have failed
         failure: Exception | None = None
         for endpoint in sorted(
-            endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, one.rtt_s or inf)
+            endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, self._distance_s(one))
         ):
+            self._source = endpoint
             try:
                 return await self._client.once(attempt, endpoint, _BATCH_IDLE_MAX_S + 4 * endpoints.slack_s)
             except errors.NotFound:

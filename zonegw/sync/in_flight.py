@@ -1,7 +1,6 @@
 """The batches that are on their way to the registry. Their answers are taken in order.
 
-The first batch goes alone, and so does the first after a failure: it measures the link, and the size of the following
-batches depends on the result.
+Batches share the link. So after several have failed, one goes alone: on a link that is up only briefly, it may get through.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ class InFlight:
         self._limits = limits
         self.batches: deque[Batch] = deque()
         self._requests: deque[asyncio.Task[list[OperationResult] | Exception]] = deque()
-        self._allowed = 1
+        self._allowed = BATCHES_MAX
 
     def has_room(self, window: int) -> bool:
         """Whether to send another batch to a registry that keeps `window` results."""
@@ -56,8 +55,7 @@ class InFlight:
         except Exception as error:  # it matters only if all earlier batches succeed
             return error
         self.size.record_success(len(batch.writes), clock() - began)
-        if batch.is_full:
-            self._allowed = BATCHES_MAX
+        self._allowed = BATCHES_MAX
         return results
 
     async def take(self) -> list[OperationResult]:
@@ -73,7 +71,8 @@ class InFlight:
 
     def abandon(self) -> None:
         """End all requests, whose batches may still be applied. Their writes stay marked as sent."""
+        if len(self.batches) > 1:
+            self._allowed = 1
         self.batches.clear()
         while self._requests:
             self._requests.pop().cancel()
-            self._allowed = 1

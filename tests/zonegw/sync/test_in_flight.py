@@ -117,7 +117,7 @@ async def test_a_batch_waits_for_the_one_that_it_overtook_and_the_results_of_bot
         is_second = operations[0]["sequence"] == 151 and not third.is_set()
         await asyncio.sleep(0.1 * is_second)
         results = await SEND(self, session, operations, **options)
-        if operations[0].get("ahead"):
+        if operations[0]["sequence"] == 301:
             third.set()
         if is_second:
             await third.wait()
@@ -129,7 +129,7 @@ async def test_a_batch_waits_for_the_one_that_it_overtook_and_the_results_of_bot
     async with running(tmp_path / "fra", registry=cluster, session_window=150, **QUICK) as zone:
         await zone.drained()
         ((session, wide),) = windows
-        assert (wide, applied(cluster)) == (range(45, 451), writes)
+        assert (wide, applied(cluster)) == (range(1, 451), writes)
         await create(zone, 1)
         await zone.drained()
         assert window(session) == range(196, 452)

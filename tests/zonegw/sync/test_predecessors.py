@@ -131,7 +131,6 @@ async def test_a_restore_between_a_write_and_its_predecessor_changes_nothing(tmp
             image = await zone.create(name="first")
             await zone.drained()
         async with running(tmp_path / "fra") as zone:
-            await zone.create()  # the first batch goes alone
             await zone.rename(image, "second")
             change = {"min_ram": 1} if is_refused else {"name": "third"}
             await zone.gateway.images.update(ALICE, image["id"], Changes(change))

@@ -1,0 +1,133 @@
+"""Real processes with default settings on packet-level links. `make soak ARGS=links` has the drain on many more."""
+
+import asyncio
+import io
+import json
+import os
+import random
+import statistics
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from chaos.cluster.cluster import Cluster, started
+from chaos.cluster.processes import until
+from chaos.cluster.wan.profiles import FAST, WORST, Profile
+from chaos.cluster.wan.zone import RemoteZone
+from chaos.workloads import nova_backups
+from chaos.workloads.images_api import OCTETS, ImagesApi
+
+pytestmark = [pytest.mark.needs("wan"), pytest.mark.timeout(900)]
+RAW = {"disk_format": "raw", "container_format": "bare"}
+WAIT_S = 600
+
+
+@asynccontextmanager
+async def cloud(directory, **options):
+    """Yield the zone fra, whose link is still fast, its API, and that of the zone ams beside the registry."""
+    async with (
+        started(Cluster(directory, wan={"fra": FAST}, **options)) as cluster,
+        ImagesApi(cluster.zones["fra"], WAIT_S) as fra,
+        ImagesApi(cluster.zones["ams"], WAIT_S) as ams,
+    ):
+        yield RemoteZone(cluster, "fra"), fra, ams
+
+
+async def publish(source, reader, data):
+    """Upload an image, and return the path of its data once the other zone shows it."""
+    image = (await source.expect(201, "POST", "/v2/images", json=RAW)).document()
+    await source.expect(204, "PUT", image["file"], data=io.BytesIO(data), headers=OCTETS)
+
+    async def is_active():
+        return any((found["id"], found["status"]) == (image["id"], "active") for found in await reader.images())
+
+    await until(is_active, WAIT_S)
+    return image["file"]
+
+
+def large_properties(count):
+    """Four of these nearly reach the limit of an image's metadata. They compress only to half."""
+    return {f"property{number}": os.urandom(32_500).hex() for number in range(count)}
+
+
+def run_in(zone, *arguments):
+    command = [*zone.link.namespace.launcher, sys.executable, *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+async def test_a_download_succeeds_after_a_nat_has_forgotten_all_pooled_connections(tmp_path):
+    async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
+        *earlier, later = [await publish(ams, fra, b"data") for _ in range(4)]
+        zone.link.change(replace(FAST, round_trip_ms=50, nat_idle_s=2))
+        await asyncio.gather(*(fra.expect(200, "GET", path) for path in earlier))
+        await asyncio.sleep(2.5)
+        assert (await fra.expect(200, "GET", later)).body == b"data"
+
+
+@pytest.mark.release
+async def test_the_largest_metadata_a_backlog_of_changes_and_image_data_reach_a_zone_on_the_worst_link(tmp_path):
+    async with cloud(tmp_path) as (zone, fra, ams):
+        data = os.urandom(200_000)
+        path = await publish(ams, fra, data)
+        zone.partition()
+        properties = large_properties(4)
+        large = (await ams.expect(201, "POST", "/v2/images", json=properties)).document()
+        await nova_backups.back_up(ams, nova_backups.generate(200, random.Random(1)), at_once=10)
+        zone.link.change(WORST)
+        zone.link.heal()
+        assert zone.wait_caught_up(WAIT_S), zone.summary()
+        assert (await fra.expect(200, "GET", large["self"])).document().items() >= properties.items()
+        assert (await fra.expect(200, "GET", path)).body == data
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("direction", ["down", "up"])
+async def test_image_data_leave_a_deep_buffer_mostly_empty(tmp_path, direction):
+    bloated = Profile(down_mbit_per_s=2, up_mbit_per_s=2, round_trip_ms=100, buffer_ms=4000)
+    async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
+        source, reader = (ams, fra) if direction == "down" else (fra, ams)
+        paths = [await publish(source, reader, os.urandom(4 << 20)) for _ in range(3)]
+        zone.link.change(bloated)
+        downloads = asyncio.gather(*(reader.expect(200, "GET", path) for path in paths))
+        samples = []
+        while not downloads.done():
+            samples.append(zone.status())
+            await asyncio.sleep(1)
+        await downloads
+    assert {status["state"] for status in samples} == {"online"}
+    assert statistics.median(status["link_round_trip_s"] for status in samples) < bloated.buffer_s / 4
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("subject", ["writes", "changes"])
+async def test_the_status_reports_a_load_above_the_link_until_it_ends(tmp_path, subject):
+    async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
+        zone.link.change(replace(WORST, round_trip_ms=100, loss=0))
+        for _ in range(600):
+            await (fra if subject == "writes" else ams).expect(201, "POST", "/v2/images", json=large_properties(1))
+            if "link" in (status := zone.status())["errors"]:
+                break
+            await asyncio.sleep(0.3)
+        assert subject in status["errors"]["link"]
+        assert 0 < status["link_received_bytes_per_s"] < 1.1 * WORST.bytes_per_s("down")
+
+        async def is_shrinking():
+            status = zone.status()
+            return "link" not in status["errors"] and status["drain_estimate_s"] is not None
+
+        await until(is_shrinking, WAIT_S)
+
+
+@pytest.mark.release
+async def test_commands_work_over_the_longest_and_narrowest_link(tmp_path):
+    async with cloud(tmp_path) as (zone, _, _):
+        zone.link.change(replace(WORST, loss=0))
+        connection = ["--config", zone.cluster.wiring.registry, "--json"]
+        peers = json.loads(run_in(zone, "-m", "raftreg.cli.main", "status", *connection))
+        assert sorted(peer["role"] for peer in peers.values()) == ["follower", "follower", "leader"]
+        assert json.loads(run_in(zone, "-m", "raftreg.cli.main", "id", "allocate", *connection))["first"]

@@ -22,7 +22,7 @@ help:
 	@echo 'make check     lint, format, types, import rules, locks, links'
 	@echo 'make docs      build the manual as a site with search and the full reference, in .run/docs/site'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
-	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; WORKLOAD=night: hundreds of transfers at once'
+	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; LINK=dsl|mobile|satellite|intercontinental: fra on such a link (as root); WORKLOAD=night: hundreds of transfers at once'
 	@echo 'make bench     speed against an earlier release, etcd, Glance and restic (40 minutes; QUICK=1: five minutes); ARGS=--help lists the parts'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones; ARGS=--help lists them)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
@@ -56,7 +56,7 @@ sim:
 	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(if $(GROUPS),--groups) $(ARGS)
 
 chaos:
-	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(GROUPS),--groups fra) $(ARGS)
+	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(GROUPS),--groups fra) $(if $(LINK),--link $(LINK)) $(ARGS)
 
 bench:
 	$(GO) bench $(ARGS) $(if $(QUICK),--quick)

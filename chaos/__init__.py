@@ -5,6 +5,7 @@ dedup         deduplicated and replicated backups: a run with its own cluster, c
 scenarios     one run of the suite: cluster, clients, faults, healing, checks
 faults        ways to break a running cluster
 workloads     clients that work meanwhile
+backlog       a zone on a packet-level link buffers backups, and catches up
 final_state   reads the state of the cluster after healing
 cluster       real processes, and the links between them
 checker       checks histories and final states; sees plain data only

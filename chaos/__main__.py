@@ -1,8 +1,9 @@
-"""`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS=`: break a real cluster under load, heal it, and check it.
+"""`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS= LINK=`: break a real cluster under load, heal and check it.
 
 FAULTS and WORKLOAD are comma-separated lists; the default is everything that can run. The last line is the verdict.
 WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
 So is WORKLOAD=dedup: kills, power loss and partitions while backups are deduplicated, replicated and collected.
+LINK puts the last zone behind a packet-level link, on which it must catch up in time. That needs root.
 Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed.
 """
 
@@ -10,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 import platform
 import secrets
@@ -25,11 +27,14 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from chaos.checker.results import PASS, overall
+from chaos.checker.validators.catch_up import describe
 from chaos.checker.validators.night import figures
 from chaos.checkout import RUN_DIR, commit
 from chaos.cluster import environment
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
+from chaos.cluster.wan import namespaces
+from chaos.cluster.wan.profiles import PROFILES
 from chaos.dedup import cluster as dedup
 from chaos.dedup.faults import FAULTS as DEDUP_FAULTS
 from chaos.dedup.workload import Dedup
@@ -53,10 +58,14 @@ def main(arguments: Sequence[str]) -> int:
     except UnknownName as error:
         print(error, file=sys.stderr)
         return USAGE
+    if plan.shape.link and (reason := namespaces.missing_prerequisite()):
+        print(f"{reason}. A run without LINK uses only proxies.", file=sys.stderr)
+        return NOT_MADE
     environment.clean_own()
     print(f"seed {plan.seed}; {plan.directory}", flush=True)
     try:
-        ran = asyncio.run(_with_progress(plan, load))
+        with namespaces.private_network() if plan.shape.link else contextlib.nullcontext():
+            ran = asyncio.run(_with_progress(plan, load))
     except (ClusterError, TimeoutError, asyncio.CancelledError) as error:
         print(f"the run was not completed: {type(error).__name__} {error}")
         print(f"verdict: none; to repeat: {command_of(plan, load)}")
@@ -75,6 +84,7 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser.add_argument("--zones", default="ams,fra", help="a gateway in each")
     parser.add_argument("--groups", default="", metavar="ZONES", help="zones with three gateways behind a balancer")
     parser.add_argument("--cut-off", metavar="ZONE", help="a zone that is isolated for as long as faults last")
+    parser.add_argument("--link", choices=PROFILES, help="the packet-level link of the last zone")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
     busy, usual = parser.add_argument_group("with --workload night"), night.Load()
@@ -97,7 +107,7 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         time_s=given.time,
         faults=chosen("fault", DEDUP_FAULTS, _names(given.faults)) if is_dedup else faults(_names(given.faults)),
         workloads=() if is_night or is_dedup else workloads(_names(given.workload)),
-        shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off),
+        shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off, given.link),
         each_once=given.each_once,
     )
     load = night.Load(given.uploads, given.downloads, given.image_mib, given.shared_store)
@@ -118,7 +128,7 @@ def _of_night(plan: Plan, parser: argparse.ArgumentParser, given: argparse.Names
     """The plan with the night's cluster and order of faults. Refuses options that would have no effect."""
     if len(_names(given.workload)) > 1:
         parser.error("the workload night runs alone: leave the others out")
-    for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "each_once"):
+    for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "link", "each_once"):
         if getattr(given, name) != parser.get_default(name):
             parser.error(f"the night has its own cluster and length, and takes no --{name.replace('_', '-')}")
     if given.faults and not {*plan.faults} <= {*night.FAULTS}:
@@ -157,6 +167,8 @@ def _print_results(ran: Ran, command: str) -> int:
         for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:
             print(f"{check.name}: {sentence}")
     measured = figures(ran.operations, ran.evidence.night) if ran.evidence.night else {}
+    for catch_up in ran.evidence.catch_ups:
+        measured[f"link {ran.plan.shape.link}"] = describe(catch_up)
     for subject, text in measured.items():
         print(f"{subject}: {text}")
     report = ran.plan.directory / REPORT_FILE
@@ -197,6 +209,7 @@ def command_of(plan: Plan, load: night.Load | None = None) -> str:
     shape = f"--peers {plan.shape.peers} --observers {plan.shape.observers} --zones {','.join(plan.shape.zones)}"
     shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""
     shape += f" --cut-off {plan.shape.cut_off}" if plan.shape.cut_off else ""
+    shape += f" --link {plan.shape.link}" if plan.shape.link else ""
     shape = "" if Dedup in plan.workloads else shape
     shape += " --each-once" if plan.each_once else ""
     return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={named} WORKLOAD={work} ARGS="{shape}"'

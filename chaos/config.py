@@ -92,6 +92,10 @@ RECOVERY_MAX_S = 60.0
 GRACE_S = 480.0
 # Part of it: zones drain their queues. Writes of one image are sent in separate batches.
 DRAIN_MAX_S = 180.0
+# Backups that a zone on a packet-level link buffers: several batches, and more than a slow link carries in seconds.
+BACKLOG_BACKUPS = 300
+# The time that they add to a run at most. The checker's bound is lower.
+BACKLOG_MAX_S = 900.0
 # One round of all faults takes three minutes on two idle cores.
 ROUND_MAX_S = 400.0
 # Between two status requests to every process of a cluster.

@@ -14,17 +14,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from chaos import config, final_state
+from chaos import backlog, config, final_state
 from chaos.checker import history
 from chaos.checker.checks import EVIDENCE_FILE, FINAL_STATE, HISTORY_FILE, Evidence, check_run
 from chaos.checker.history import History, Operation
 from chaos.checker.results import PASS, Check, overall
+from chaos.checker.validators.catch_up import CatchUp
 from chaos.cluster.processes import ProcessError
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
+from chaos.cluster.wan.profiles import FAST
+from chaos.cluster.wan.zone import RemoteZone
 from chaos.faults.fault import Fault
 from chaos.faults.sequence import FaultSequence, HealingFailed, Injected
+from chaos.workloads import nova_backups
 from chaos.workloads.images_api import ImagesApiError
+from chaos.workloads.nova_backups import NovaBackup
 from chaos.workloads.workload import Site, Workload
 from raftreg.errors import RegistryError
 
@@ -49,7 +54,8 @@ class Plan:
     @property
     def longest_s(self) -> float:
         """The time limit of the run."""
-        return self.time_s + config.GRACE_S + (config.ROUND_MAX_S if self.each_once else 0.0)
+        backlog_s = config.BACKLOG_MAX_S if self.shape.link else 0.0
+        return self.time_s + config.GRACE_S + backlog_s + (config.ROUND_MAX_S if self.each_once else 0.0)
 
 
 @dataclass
@@ -83,6 +89,7 @@ async def run(
         plan.directory / "cluster",
         plan.shape,
         gateway_limits=limits,
+        wan_seed=plan.seed,
         peer_limits={
             "log_keep_entries": config.LOG_KEEP_ENTRIES,
             "changes_keep_full_rows": config.CHANGES_KEEP_FULL_ROWS,
@@ -122,6 +129,13 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     now("draining", plan.time_s)
     troubles += sequence.troubles
     troubles += await asyncio.to_thread(cluster.mend)
+    backups: list[NovaBackup] = []
+    catch_ups: list[CatchUp] = []
+    if plan.shape.link:
+        now(f"catching up on the link {plan.shape.link}", plan.time_s)
+        backups = nova_backups.generate(config.BACKLOG_BACKUPS, site.chance("backlog"))
+        zone = RemoteZone(cluster, plan.shape.zones[-1])
+        await noting("the backlog", _catch_up(zone, backups, catch_ups), troubles)
     troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     for workload in workloads:
         now(f"the end of {workload.name}", plan.time_s)
@@ -131,6 +145,8 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     now("reading the final state", plan.time_s)
     with contextlib.closing(site.history):
         evidence = await read_evidence(site, troubles)
+        evidence.known += [backup.uuid for backup in backups]
+        evidence.catch_ups = catch_ups
         site.history.ok(site.history.invoke("suite", FINAL_STATE))
         for workload in workloads:
             now(f"the last part of {workload.name}", plan.time_s)
@@ -141,6 +157,18 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     checks = await asyncio.to_thread(check_run, operations, evidence)
     between = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
     return Ran(plan, between, operations, sequence.injected, checks, evidence, left_out)
+
+
+async def _catch_up(zone: RemoteZone, backups: Sequence[NovaBackup], catch_ups: list[CatchUp]) -> None:
+    """Add the backups to what the faults have left pending, and append to `catch_ups` how the zone drains all that."""
+    try:
+        # The creates fill whole batches, and each later write depends on an earlier one.
+        await backlog.buffer(zone, backups, at_once=len(backups))
+        catch_ups.append(await backlog.drain(zone, backups))
+    finally:
+        # The other checks read all image data in both zones, which can take an hour on the slow link.
+        zone.link.change(FAST)
+        zone.link.heal()
 
 
 async def read_evidence(site: Site, troubles: list[str]) -> Evidence:

@@ -21,6 +21,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
+from chaos.checker.validators.catch_up import CatchUp, check_catch_ups
 from chaos.checker.validators.dedup import check_dedup
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
@@ -46,6 +47,7 @@ class Evidence:
     `digests`: process -> applied index -> digest. `processes`: those that must have a digest.
     `parked`: the writes in dead-letter queues.
     `groups`: the zones with several gateways. `night`: the measurements of a busy night.
+    `catch_ups`: how zones on packet-level links drained their backlogs.
     `troubles`: a sentence for each process that did not recover, and for other failures of the run.
     """
 
@@ -59,6 +61,7 @@ class Evidence:
     troubles: list[str] = field(default_factory=list)
     groups: list[GroupEvidence] = field(default_factory=list)
     night: NightEvidence | None = None
+    catch_ups: list[CatchUp] = field(default_factory=list)
 
     def save(self, directory: Path) -> None:
         (directory / EVIDENCE_FILE).write_text(json.dumps(asdict(self)), encoding="utf-8")
@@ -97,6 +100,8 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
     ]
     if evidence.night:
         checks += check_night(operations, evidence.night)
+    if evidence.catch_ups:
+        checks.append(check_catch_ups(evidence.catch_ups))
     if evidence.changes:
         checks.append(check_applied_once(histories, evidence.changes))
     return checks

@@ -17,6 +17,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.small_disks import SmallDisks
+from chaos.cluster.wan.profiles import PROFILES
 from raftreg.storage.identity import store_path
 from zonegw.identity import static_tokens as auth
 
@@ -27,13 +28,15 @@ GUEST_USER, GUEST_PROJECT = "guest", "guest"
 @dataclass(frozen=True)
 class Shape:
     """The number of voters (3 or 5) and observers, and the zones. `groups`: the zones with three gateways instead of
-    one. `cut_off`: the zone that is isolated for as long as faults are injected."""
+    one. `cut_off`: the zone that is isolated for as long as faults are injected. `link`: the name of the
+    packet-level link of the last zone."""
 
     peers: int = 3
     observers: int = 1
     zones: tuple[str, ...] = ("ams", "fra")
     groups: tuple[str, ...] = ()
     cut_off: str | None = None
+    link: str | None = None
 
 
 class ClusterUnderTest(Cluster):
@@ -47,6 +50,7 @@ class ClusterUnderTest(Cluster):
             observers=tuple(f"o{number}" for number in range(1, shape.observers + 1)),
             gateways={f"{zone}-1": zone for zone in shape.zones},
             groups=dict.fromkeys(shape.groups, config.GROUP_SIZE),
+            wan={shape.zones[-1]: PROFILES[shape.link]} if shape.link else None,
             **options,
         )
         self.stays_cut_off: str | None = None
@@ -140,6 +144,8 @@ class ClusterUnderTest(Cluster):
         """Heal every link, resume every process and start those that are down; returns a sentence for each of these."""
         self.stays_cut_off = None
         self.links.heal(self.links.broken())
+        for link in self.wan.values():
+            link.heal()
         names = [*self.servers, *(group.balancer.process.name for group in self.groups.values())]
         down = [name for name in names if not self.processes[name].running]
         found = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]

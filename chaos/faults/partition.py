@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from chaos.cluster.links import Direction, Mode
 from chaos.cluster.under_test import ClusterUnderTest
+from chaos.cluster.wan.link import WanLink
 from chaos.faults.fault import Aim, Fault
 
 
@@ -81,13 +82,28 @@ class OneWay(Fault):
 
 
 class ZoneAlone(Partition):
-    """A zone can reach neither the registry nor other zones."""
+    """A zone can reach neither the registry nor other zones. On a packet-level link, a blackhole drops packets."""
 
     name = "partition-zone"
+    _wan_link: WanLink | None = None
 
     def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
         zone = chance.choice(list(cluster.zones))
+        if self._mode == "blackhole":
+            self._wan_link = cluster.wan.get(zone)
         return Aim(f"zone {zone}", cut=(zone,)), cluster.wiring.links_of_zone(zone)
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        if self._wan_link:
+            self._wan_link.cut()
+        else:
+            super().inject(cluster)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        if self._wan_link:
+            self._wan_link.heal()
+        else:
+            super().heal(cluster)
 
 
 class ZoneFromPeer(Partition):

@@ -1,6 +1,6 @@
 """`python -m ops.soak [NAME ...] [--count N]` (`make soak`): measure real processes.
 
-N is the number of kills, rounds, transfers, reads, images, writes, zones, consumers or inputs. The figures are
+N is the number of kills, rounds, transfers, reads, images, writes, zones, links, consumers or inputs. The figures are
 also appended to .run/soak/results.jsonl.
 """
 
@@ -26,6 +26,7 @@ from ops.soak.runs import (
     group_speed,
     hostile,
     kills,
+    links,
     long_queue,
     many_zones,
     millions,
@@ -73,6 +74,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "upgrade-zones": upgrade_zones.run,
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
+    "links": links.run,
     "voters": voters.run,
     "fuzz": fuzz.run,
 }
@@ -82,7 +84,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
-    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0, "containers": 3600.0,
+    "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0, "containers": 3600.0, "links": 3600.0,
 }  # fmt: skip
 
 
@@ -96,7 +98,10 @@ def main() -> int:
     parser.add_argument(
         "--part", action="append", choices=ansible.PARTS, help="for ansible: only this; may be repeated"
     )
+    parser.add_argument("--link", action="append", metavar="NAME", help="for links: only this; may be repeated")
     options = parser.parse_args()
+    if options.link:
+        RUNS["links"] = functools.partial(links.run, only=options.link)
     if options.part:
         RUNS["ansible"] = functools.partial(ansible.run, parts=options.part)
     if options.directory:

@@ -73,7 +73,7 @@ def cluster(proxy: dict[str, FakeLink], tmp_path: Path) -> Mock:
     for name, upstream in wiring.link_upstreams().items():
         made.create(name, upstream)
     wiring.release()
-    fake = Mock(links=made, wiring=wiring, peers=wiring.peers, gateways=[*wiring.gateways])
+    fake = Mock(links=made, wan={}, wiring=wiring, peers=wiring.peers, gateways=[*wiring.gateways])
     fake.zones = [*wiring.gateways.values()]
     fake.wait_leader.return_value = wiring.peers[0]
     return fake

@@ -11,5 +11,6 @@ staleness   the reported staleness is correct
 peers       all peers hold the same state
 groups      each gateway of a zone has everything, and files have their copies
 servers     P12: a server that was reported safe comes back
+catch_up    P13: a connected zone catches up in time
 night       no request of the busy night fails without an excuse
 """

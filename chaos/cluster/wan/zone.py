@@ -26,7 +26,7 @@ class RemoteZone:
         process = process or self._processes[0]
         deadline = time.monotonic() + config.RECOVERY_MAX_S
         while (status := self.cluster.gateway_status(process)) is None:
-            if time.monotonic() > deadline:
+            if time.monotonic() > deadline or not self.cluster.processes[process].running:
                 raise ClusterError(f"{process} returns no status. {self.cluster.processes[process].ending()}")
             time.sleep(config.LOOK_S)
         return status

@@ -114,6 +114,8 @@ def one_way(schedule: Schedule) -> bool:
 def partition(schedule: Schedule) -> bool:
     """Some peers, in half of the cases with the leader, can't reach the others. Clients can reach all."""
     names = [peer.name for peer in schedule.world.peers]
+    if len(names) < 2:
+        return False
     side = set(schedule.random.sample(names, schedule.random.randint(1, len(names) // 2)))
     if (leader := schedule.draw(schedule.world.leaders())) is not None and schedule.random.random() < 0.5:
         side = {leader.name, *sorted(side)[1:]}

@@ -78,7 +78,7 @@ class Timing:
     a disk must not lead."""
     link_silence_s: Amount = 0.6
     """A link without traffic for this time is closed and dialled again. The default is twice the shortest election
-    timeout."""
+    timeout. A link with a long round trip gets more time, and so does the link of an observer or learner."""
     link_ping_s: Amount = 0.15
     """Interval of pings on an idle link. Four may get lost."""
     transfer_max_s: Amount = 2.0
@@ -153,14 +153,14 @@ class Limits(ListenerLimits):
 
     # Snapshots.
     snapshot_chunk_bytes: Count = 256 * KIB
-    """Size of one snapshot chunk. It must pass a slow link well within an election timeout."""
+    """Size of one snapshot chunk. A snapshot that is made for a peer on a slow link has chunks of at most 32 KiB."""
     snapshot_reader_max_s: Amount = 300.0
     """Longest read transaction for a copy of the state; it pins all pages that are freed meanwhile. Copying 8 GiB in
     the default time needs 28 MiB/s, 25 % of what an SSD does beside its other work. Unless set, it grows with the soft
     limit."""
     snapshot_retry_s: Amount = 60.0
     """Pause after a failed snapshot (corrupt or too slow), so that pages are pinned half of the time at most."""
-    snapshot_resume_s: Amount = 60.0
+    snapshot_resume_s: Amount = 600.0
     """How long a peer whose link broke can still resume the transfer of a snapshot."""
     snapshot_commit_bytes: Count = 8 * MIB
     """Bytes of a received snapshot that a peer writes in one transaction: one fsync for many chunks, about 0.1 s."""
@@ -220,7 +220,8 @@ class Limits(ListenerLimits):
     reads_waiting_max: Count = 4096
     """Linearizable reads that wait for the read index."""
     read_deadline_s: Amount = 5.0
-    """Longest time for a linearizable read. A lagging follower must first apply what the leader had committed."""
+    """Longest time for a linearizable read. A lagging follower must first apply what the leader had committed. An
+    observer allows at least six round trips to the leader."""
     batch_operations_max: Count = 512
     """Operations in one batch request."""
     session_operations_max: Count = 256

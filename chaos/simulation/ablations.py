@@ -103,7 +103,10 @@ RULES: dict[str, Callable[[], Patches]] = {
     "votes-are-durable": lambda: [(Store, "put_hard_state", lambda *_: None)],
     "restart-resumes": lambda: [(engine.Core, "resume", lambda *_: None)],
     "truncation-is-tentative": lambda: [(Journal, "end_message", _forget_the_hidden_tail)],
-    "older-snapshots-are-refused": lambda: [(Snapshots, "_is_newer", lambda *_: True)],
+    "older-snapshots-are-refused": lambda: [
+        (Snapshots, "_is_newer", lambda *_: True),
+        (RaftTransport, "is_repeated_reset", lambda *_: False),  # or a second copy is too rare to be found
+    ],
     "chunks-commit-nothing": lambda: [(RaftTransport, "without_unchecked_commit", lambda _, message: message)],
     "reads-have-a-barrier": lambda: [(Reads, "barrier", _no_barrier)],
     "reads-wait-for-a-majority": lambda: [(ReadRounds, "confirm", _confirm_at_once)],

@@ -1,4 +1,8 @@
-"""Frames on a link between peers, and the hello with which every link begins."""
+"""Frames on a link between peers, and the hello with which every link begins.
+
+A frame is a length and a msgpack map. A voter may instead send msgpack bytes with the compressed map, if the other end
+has announced `takes_zstd`.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +15,23 @@ from typing import Literal, NotRequired, TypedDict
 import msgpack
 
 from raftreg.credentials.certificates import subject_of
+from raftreg.links.patience import non_voter_silence_s
 from raftreg.listeners import transports
 from raftreg.raft.clock import now
 from raftreg.raft.messages import LENGTH, Message, encode_frame
 from raftreg.raft.node import RaftNode
 from raftreg.service.causes import cause_of
 from raftreg.storage.records import Position
+from raftreg.wan import compression, tcp
+from raftreg.wan.paths import STALL_MAX_S, STALL_ROUND_TRIPS
 
 logger = logging.getLogger(__name__)
 
 PROTOCOL = 1
 # Until its hello is accepted, the other end may be any holder of a certificate.
 HELLO_BYTES_MAX = 64 << 10
+# Several times within the shortest election timeout.
+_POLL_PERIOD_S = 0.1
 
 PEER, OBSERVER = "peer", "observer"
 
@@ -39,6 +48,7 @@ class FrameProtocol(asyncio.Protocol):
     """Splits a byte stream into decoded frames, and calls `on_frame(link, message)` for each.
 
     A frame that is too long or not msgpack ends the connection. `peer` is the name of the other end, once it is known.
+    `heard_at` is when data last arrived, even if they can't be read yet.
     """
 
     def __init__(
@@ -52,10 +62,47 @@ class FrameProtocol(asyncio.Protocol):
         self.peer = peer
         self._lost_by: Exception | None = None
         self.heard_at = self.sent_at = now()
+        self._frame_at = self.heard_at
+        self._polled_at = self.heard_at
+        self._polled: tcp.TcpInfo | None = None
+        self._compresses_from_s: float | None = None
 
     def accept(self, peer: str, on_frame: Callable[[FrameProtocol, Message], None], frame_bytes_max: int) -> None:
         """The hello was accepted: the frames that follow are those of `peer`."""
         self.peer, self._on_frame, self._frame_bytes_max = peer, on_frame, frame_bytes_max
+
+    def compress(self, from_round_trip_s: float = 0.0) -> None:
+        """Compress large frames from now on, whenever the round trip is at least this long."""
+        self._compresses_from_s = from_round_trip_s
+
+    def _round_trip_s(self) -> float:
+        info = tcp.read_info(tcp.socket_of(self.transport))
+        return 0.0 if info is None else info.round_trip_s
+
+    def stall_s(self) -> float:
+        """How long this connection may be silent although it works, by TCP's round trip; 0 if that is unknown."""
+        return min(STALL_ROUND_TRIPS * self._round_trip_s(), STALL_MAX_S)
+
+    def poll_progress(self, at: float) -> None:
+        """Advance `heard_at` if packets arrive that wait for a lost one, or for the end of their TLS record."""
+        if at - self.heard_at < _POLL_PERIOD_S or at - self._polled_at < _POLL_PERIOD_S:
+            return
+        # Packets that were read since the last poll have counted already.
+        before = self._polled if self.heard_at <= self._polled_at else None
+        self._polled = tcp.read_info(tcp.socket_of(self.transport))
+        self._polled_at = at
+        if before and self._polled and self._polled.received_segments != before.received_segments:
+            self.heard_at = at
+
+    def is_silent(self, at: float, configured_s: float) -> bool:
+        """Whether the connection between a voter and an observer has been silent for too long."""
+        self.poll_progress(at)
+        silent_s = at - self.heard_at
+        return silent_s > configured_s and silent_s > non_voter_silence_s(self.stall_s())
+
+    def is_receiving_frame(self, at: float) -> bool:
+        """Whether data have just arrived that complete no frame."""
+        return self.heard_at > max(self._frame_at, at - _POLL_PERIOD_S)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport  # type: ignore[assignment]
@@ -94,8 +141,16 @@ class FrameProtocol(asyncio.Protocol):
             logger.warning("link to %s: too many bytes wait (transport_buffer_max_bytes); breaking it", self.peer)
             self.abort()
             return
-        self.transport.write(encode_frame(message))
+        frame = encode_frame(message)
+        if len(frame) >= compression.WORTHWHILE_BYTES:
+            frame = self._compressed(frame)
+        self.transport.write(frame)
         self.sent_at = now()
+
+    def _compressed(self, frame: bytes) -> bytes:
+        if self._compresses_from_s is None or self._round_trip_s() < self._compresses_from_s:
+            return frame
+        return min(frame, encode_frame(compression.compress(frame[LENGTH.size :])), key=len)
 
     def finish(self, message: Mapping[str, object]) -> None:
         """Write a last frame and end the connection."""
@@ -117,19 +172,27 @@ class FrameProtocol(asyncio.Protocol):
                 break
             try:
                 message = msgpack.unpackb(memoryview(buffer)[start + LENGTH.size : end])
+                # Only voters may send large frames, and so make this peer decompress.
+                if type(message) is bytes and self._frame_bytes_max > HELLO_BYTES_MAX:
+                    message = msgpack.unpackb(compression.decompress(message, self._frame_bytes_max))
             except ValueError as error:
-                return self._break(f"a frame that is not msgpack: {error}")
+                return self._break(f"a frame that can't be decoded: {error}")
             if not isinstance(message, dict):
                 return self._break("a frame that is not a map")
             self._on_frame(self, message)
             start = end
         if start:
+            self._frame_at = self.heard_at
             del buffer[:start]
         return None
 
     def _break(self, why: str) -> None:
         logger.warning("closing the link from %s: %s", self.peer or "an unknown peer", why)
         self.abort()
+
+    def discard_unsent(self) -> None:
+        """Have `abort` also drop what the system has not sent. It would compete with the next connection."""
+        tcp.discard_on_close(tcp.socket_of(self.transport))
 
     def abort(self) -> None:
         """End the connection at once; what it has buffered is lost."""
@@ -161,6 +224,7 @@ class HelloFrame(TypedDict):
     members_index: int  # of the latest change of the voters that the sender knows
     members: bytes  # the last committed set of voters
     address: str  # where the sender listens, if the log says so
+    takes_zstd: bool
 
 
 class HelloAck(TypedDict):
@@ -175,6 +239,7 @@ class HelloAck(TypedDict):
     removed: NotRequired[bool]
     members: NotRequired[bytes]
     takes_pulse: NotRequired[bool]
+    takes_zstd: NotRequired[bool]
 
 
 class Ping(TypedDict):
@@ -208,4 +273,5 @@ def hello_of(raft: RaftNode, levels: FeatureLevels, address: str) -> HelloFrame:
         members_index=raft.members.effect.index,
         members=raft.members.encoded(),
         address=address,
+        takes_zstd=True,
     )

@@ -24,7 +24,7 @@ from raftreg.service.causes import cause_of
 
 logger = logging.getLogger(__name__)
 
-# Four round trips, TLS and hello included: an observer may be on another continent.
+# For TCP, TLS and hello. `Pace.extra_s` adds the round trips that the last link to a leader has measured.
 _DIAL_TIMEOUT_S = 3.0
 # Long enough that many refused observers cost the voters nothing that matters.
 _DIAL_RETRY_S = 0.5
@@ -94,11 +94,19 @@ class VoterLinks:
             link = self._network.link(voter)
             if link is None:
                 continue
-            if at - link.heard_at > self._raft.pace.link_silence_s:
+            if voter == self._raft.core.leader:
+                self._follow_leader(link, at)
+            if link.is_silent(at, self._raft.pace.link_silence_s):
                 logger.warning("nothing heard from %s for %.1f s: link broken", voter, at - link.heard_at)
                 self._drop(voter)
             elif at - link.sent_at > self._timing.link_ping_s:
                 self._network.send(voter, PING)
+
+    def _follow_leader(self, link: FrameProtocol, at: float) -> None:
+        """Keep the leader while a slow link delays its heartbeats. Pings don't count: a former leader sends them."""
+        self._raft.pace.follow_path(link.stall_s())
+        if link.is_receiving_frame(at):
+            self._raft.status.heard_leader()
 
     # -- dialling -------------------------------------------------------------------------------------------------
 
@@ -179,6 +187,7 @@ class VoterLinks:
     def _drop(self, voter: str) -> None:
         link = self._network.remove(voter)
         if link is not None:
+            link.discard_unsent()
             link.abort()
             self._raft.link_down(voter)
             self._wake()

@@ -72,7 +72,7 @@ class ObserverLinks:
             link = self._network.link(name)
             if link is None or name in self._raft.members.effect.members:
                 self._drop(name)  # a new voter has its name
-            elif at - link.heard_at > self._raft.pace.link_silence_s:
+            elif link.is_silent(at, self._raft.pace.link_silence_s):
                 logger.warning("nothing heard from observer %s for %.1f s: link broken", name, at - link.heard_at)
                 self._drop(name)
             elif at - link.sent_at > self._timing.link_ping_s:
@@ -90,6 +90,7 @@ class ObserverLinks:
     def _drop(self, name: str) -> None:
         link = self._network.remove(name)
         if self._levels.pop(name, None) is not None and link is not None:
+            link.discard_unsent()
             link.abort()
             self._raft.link_down(name)
             self._wake()

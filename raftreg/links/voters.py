@@ -35,7 +35,7 @@ from raftreg.links.frames import (
 )  # fmt: skip
 from raftreg.links.network import LinkNetwork
 from raftreg.links.observers import ObserverLinks
-from raftreg.links.patience import timeout_s
+from raftreg.links.patience import non_voter_silence_s, timeout_s
 from raftreg.links.pulse import PULSE, Pulse
 from raftreg.listeners.connections import Connections, Listener
 from raftreg.raft.clock import now
@@ -52,7 +52,9 @@ logger = logging.getLogger(__name__)
 
 _DIAL_TIMEOUT_S = 1.0
 _DIAL_RETRY_S = 0.1
-_HELLO_TIMEOUT_S = 2.0  # from the accept to the hello, TLS included
+_HELLO_TIMEOUT_S = 2.0  # from the accept to the hello, TLS included; see `_expect_hello`
+# Between nearby voters, compression would only delay commits. The queue of a narrow link counts into its round trip.
+_COMPRESSED_FROM_ROUND_TRIP_S = 0.1
 _REMOVED = (
     "{name} was removed from the {program.whole}. Delete its directory; `{program.name} peer add` can make a new peer "
     "of that name"
@@ -160,12 +162,20 @@ class PeerLinks:
         """A new connection, which must send its hello soon."""
         link = FrameProtocol(HELLO_BYTES_MAX, self._on_inbound)
         self._without_hello[link] = None
-        asyncio.get_running_loop().call_later(_HELLO_TIMEOUT_S + self._raft.pace.extra_s, self._expect_hello, link)
+        asyncio.get_running_loop().call_later(
+            _HELLO_TIMEOUT_S + self._raft.pace.extra_s, self._expect_hello, link, now()
+        )
         return link
 
-    def _expect_hello(self, link: FrameProtocol) -> None:
-        if link in self._without_hello:
-            self._without_hello.pop(link, None)
+    def _expect_hello(self, link: FrameProtocol, accepted_at: float) -> None:
+        """End a connection without a hello, unless its TLS handshake or a long round trip may still delay that."""
+        if link not in self._without_hello:
+            return
+        allowed_s = self._limits.connection_handshake_max_s if link.transport is None else 2 * link.stall_s()
+        if now() - accepted_at < allowed_s:
+            asyncio.get_running_loop().call_later(_HELLO_TIMEOUT_S, self._expect_hello, link, accepted_at)
+        else:
+            del self._without_hello[link]
             self._connections.cut(link, "no_hello")
 
     async def close(self) -> None:
@@ -208,12 +218,22 @@ class PeerLinks:
             if not peer.up or outbound is None or peer.inbound is None:
                 continue
             # Bytes count, not frames: a large frame may take longer to arrive.
+            peer.inbound.poll_progress(at)
             peer.alive_at = min(at, max(peer.alive_at, peer.inbound.heard_at) + self._stalled_s - stalled_before_s)
-            if at - peer.alive_at > self._raft.pace.link_silence_s:
-                logger.warning("nothing heard from %s for %.1f s: link broken", name, self._raft.pace.link_silence_s)
+            silent_s = at - peer.alive_at
+            if silent_s > self._raft.pace.link_silence_s and silent_s > self._path_silence_s(name, outbound):
+                logger.warning("nothing heard from %s for %.1f s: link broken", name, silent_s)
+                outbound.discard_unsent()
                 self._drop(name)
             elif at - outbound.sent_at > self._timing.link_ping_s:
                 self._network.send(name, PING)
+
+    def _path_silence_s(self, name: str, link: FrameProtocol) -> float:
+        """How long the link to a voter or learner may be silent because of its round trip."""
+        learners = self._raft.members.effect.learners
+        if name in learners or self._raft.name in learners:
+            return non_voter_silence_s(link.stall_s())
+        return link.stall_s()
 
     def _drop(self, name: str) -> None:
         peer = self._peers[name]
@@ -238,9 +258,12 @@ class PeerLinks:
 
     async def _dial_forever(self, name: str) -> None:
         timeouts = 0
+        stall_s = 0.0
         for address in itertools.cycle(self._peers[name].addresses):
             try:
-                async with asyncio.timeout(timeout_s(_DIAL_TIMEOUT_S, timeouts) + self._raft.pace.extra_s):
+                async with asyncio.timeout(
+                    max(timeout_s(_DIAL_TIMEOUT_S, timeouts), stall_s) + self._raft.pace.extra_s
+                ):
                     link = await self._dial(name, address)
             except ssl.SSLError as error:
                 self._note(name, cause_of(error))
@@ -257,6 +280,7 @@ class PeerLinks:
             else:
                 timeouts, self._peers[name].unreachable = 0, None
                 if link is not None:
+                    stall_s = link.stall_s()
                     await self._serve_outbound(name, link)
             await asyncio.sleep(_DIAL_RETRY_S)
 
@@ -325,6 +349,8 @@ class PeerLinks:
             return None
         self._raft.membership_changes.hear(answer.get("members"))
         self._peers[name].refusal = None
+        if answer.get("takes_zstd"):
+            link.compress(_COMPRESSED_FROM_ROUND_TRIP_S)
         return link
 
     def _refused(self, name: str, link: FrameProtocol, why: str) -> None:
@@ -396,13 +422,17 @@ class PeerLinks:
         self._connections.keep(link)
         if observer is not None:
             self._observers.accept(observer, link, _level(hello))
+            if hello.get("takes_zstd"):
+                link.compress()
             return
         if not self._raft.greet(name, _content(hello)):
             link.finish(HelloAck(type="hello_ack", remembered=self._raft.positions.remembered(name)))
             return
         assert link.transport is not None
         link.transport.write(
-            encode_frame(HelloAck(type="hello_ack", members=self._raft.members.encoded(), takes_pulse=True))
+            encode_frame(
+                HelloAck(type="hello_ack", members=self._raft.members.encoded(), takes_pulse=True, takes_zstd=True)
+            )
         )
         self._meet(name, hello)
         self._close_older(name)

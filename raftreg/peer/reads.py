@@ -80,7 +80,7 @@ class Reads:
             raise errors.Overloaded(f"{self._waiting} reads wait already; try again later")
         self._waiting += 1
         try:
-            deadline = self._clock() + self._deadline_s
+            deadline = self._clock() + max(self._deadline_s, self._raft.pace.path_stall_s)
             index = await self._confirmed(min(deadline, self._leadership.patience()), deadline)
             if self._raft.applied < index:
                 await self._applied(index, deadline)

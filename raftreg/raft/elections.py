@@ -39,6 +39,8 @@ class Elections:
         self._granted: set[str] = set()
         self._term = 0
         self._may_stand = False
+        self.lacks_pre_vote = False
+        """Forbids a candidacy in this tick. The timeout may end between `seek_votes` and pysyncobj's own check."""
         mailbox.register("pre_vote", self._on_pre_vote)
         mailbox.register("pre_vote_granted", self._on_pre_vote_granted)
         mailbox.register("term", self._on_term)
@@ -48,9 +50,9 @@ class Elections:
         """Ask for pre-votes when no leader was heard for an election timeout."""
         status, core = self._status, self._status.core
         may_stand, self._may_stand = self._may_stand, False
-        if status.is_leader or may_stand or core.transfer_in_progress or core.election_deadline >= now():
-            return
-        if status.voters == {status.name} and not status.recovering:
+        is_alone = status.voters == {status.name} and not status.recovering
+        self.lacks_pre_vote = not (may_stand or core.transfer_in_progress or is_alone)
+        if status.is_leader or not self.lacks_pre_vote or core.election_deadline >= now():
             return
         self._wait_again()
         if self._voters.term_floor > status.term:

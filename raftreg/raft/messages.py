@@ -255,7 +255,7 @@ class DamageStop(TypedDict):
 # -- encoding and checks ------------------------------------------------------------------------------------------
 
 
-def encode_frame(message: Mapping[str, object]) -> bytes:
+def encode_frame(message: Mapping[str, object] | bytes) -> bytes:
     """One frame on a link: length (4 bytes, big-endian) and msgpack."""
     body = msgspec.msgpack.encode(message)
     return LENGTH.pack(len(body)) + body

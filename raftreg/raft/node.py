@@ -144,7 +144,7 @@ class RaftNode:
             apply=self._apply_entry,
             members=self.members.applied,
             take_entries=self._take_entries,
-            may_stand=lambda: self.status.may_stand(),
+            may_stand=lambda: self.status.may_stand() and not self.elections.lacks_pre_vote,
         )
         self.core.resume(max(applied_index(store.view()), 1))
         self.core.on_role_change(self.snapshots.stop_serving)
@@ -152,7 +152,12 @@ class RaftNode:
         self.name = self.status.name
         self._mailbox = Mailbox(network, self.status, self.sends)
         self.transport = RaftTransport(
-            self.status, self._mailbox, self.snapshots, AppendWindow(limits.append_window_bytes), self.observers
+            self.status,
+            self._mailbox,
+            self.snapshots,
+            AppendWindow(limits.append_window_bytes),
+            self.observers,
+            timing.heartbeat_s,
         )
         self.positions = Positions(store)
         self.voters = VoterSet(store, self.journal)

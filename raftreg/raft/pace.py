@@ -44,6 +44,7 @@ class Pace:
         self.slowest_s = 0.0
         self._busy_until = float("-inf")
         self._without_pulse: list[str] = []
+        self.path_stall_s = 0.0
 
     def committed(self, seconds: float) -> None:
         """This peer has committed to its disk."""
@@ -65,6 +66,10 @@ class Pace:
     def expect_stalls(self, voters: list[str]) -> None:
         """These linked voters may be too busy for their ticks, and neither send a pulse nor get one."""
         self._without_pulse = voters
+
+    def follow_path(self, stall_s: float) -> None:
+        """Extend an observer's timeouts by the time for which the path to its leader may be silent."""
+        self.path_stall_s = stall_s
 
     def reported_s(self, voter: str) -> float:
         """The slowest commit, as this voter is told it. One without a pulse has no other way to learn that it should
@@ -95,7 +100,7 @@ class Pace:
         process."""
         if self._without_pulse:
             return self._commits_s + _WITHOUT_PULSE_EXTRA_S
-        return self._commits_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
+        return self._commits_s + self.path_stall_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
 
     @property
     def _commits_s(self) -> float:

@@ -17,6 +17,7 @@ from typing import BinaryIO
 
 from raftreg.config import Limits
 from raftreg.raft.clock import now
+from raftreg.raft.flow_control import SLOW_MESSAGE_BYTES
 from raftreg.storage.snapshot_copy import CopyProcess
 from raftreg.storage.snapshot_file import (
     CheckedRows,
@@ -134,7 +135,7 @@ class SpoolKeeper:
         self._applied_index, self._on_end, self._threaded = applied_index, on_end, threaded
         self._directory = store.data_dir / "spool"
         self._spool: Spool | None = None
-        self._wanted = False
+        self._wanted_chunk_bytes: int | None = None  # None: no copy is wanted
         self._not_before = float("-inf")
         self._removal: threading.Thread | None = None
         self._checked_rows, self._copy_module = checked_rows, copy_module
@@ -145,8 +146,11 @@ class SpoolKeeper:
             if not leftover.is_dir():  # a disk of its own has lost+found
                 leftover.unlink()
 
-    def ready(self, first_index: int) -> Spool | None:
-        """A spool that the log continues. None: there is none yet, and a copy is wanted."""
+    def ready(self, first_index: int, *, for_slow_link: bool = False) -> Spool | None:
+        """A spool that the log continues. None: there is none yet, and a copy is wanted.
+
+        A copy `for_slow_link` has small chunks.
+        """
         spool = self._spool
         if spool is not None and not spool.failed:
             if spool.index == 0:
@@ -155,15 +159,17 @@ class SpoolKeeper:
                 return spool
         # There is none, it failed, or it is so old that its reader would need another snapshot at once.
         if now() >= self._not_before:
-            self._wanted = True
+            chunk_bytes = self._wanted_chunk_bytes or self._limits.snapshot_chunk_bytes
+            self._wanted_chunk_bytes = min(chunk_bytes, SLOW_MESSAGE_BYTES) if for_slow_link else chunk_bytes
             self._store.want_commit()
         return None
 
     def after_commit(self) -> None:
         """Start a wanted copy. Call it right after a commit, so that state and log agree."""
-        if not self._wanted:
+        chunk_bytes = self._wanted_chunk_bytes
+        if chunk_bytes is None:
             return
-        self._wanted = False
+        self._wanted_chunk_bytes = None
         index = self._applied_index(self._store.view())
         if index < 2:
             return
@@ -175,30 +181,30 @@ class SpoolKeeper:
             return
         spool = self._spool = Spool(self._directory / f"{index}-{random.randbytes(4).hex()}", now())
         if self._threaded and self._copy_module is not None:
-            self._copy_beside(spool, self._copy_module)
+            self._copy_beside(spool, self._copy_module, chunk_bytes)
         else:
-            self._copy_here(spool, index)
+            self._copy_here(spool, index, chunk_bytes)
 
-    def _copy_beside(self, spool: Spool, module: str) -> None:
+    def _copy_beside(self, spool: Spool, module: str, chunk_bytes: int) -> None:
         try:
             spool.copy = CopyProcess(
                 self._store.data_dir,
                 spool.path,
                 module=module,
-                chunk_bytes=self._limits.snapshot_chunk_bytes,
+                chunk_bytes=chunk_bytes,
                 reader_max_s=self._limits.snapshot_reader_max_s,
             )
         except OSError as error:
             self.fail(f"no process can be started that copies a snapshot: {error}")
 
-    def _copy_here(self, spool: Spool, index: int) -> None:
+    def _copy_here(self, spool: Spool, index: int, chunk_bytes: int) -> None:
         limits, reader = self._limits, self._store.begin_read()
         try:
             copy_to_spool(
                 reader,
                 index,
                 spool.path,
-                limits.snapshot_chunk_bytes,
+                chunk_bytes,
                 limits.snapshot_reader_max_s,
                 checked_rows=self._checked_rows,
             )

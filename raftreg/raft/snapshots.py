@@ -23,7 +23,7 @@ from raftreg.config import Limits
 from raftreg.raft.clock import now
 from raftreg.raft.journal import Journal
 from raftreg.raft.messages import Held, Transmission
-from raftreg.raft.snapshot_spool import Spool, SpoolKeeper, SpoolReader
+from raftreg.raft.snapshot_spool import SpoolKeeper, SpoolReader
 from raftreg.storage.records import LogEntry
 from raftreg.storage.snapshot_file import (
     CheckedRows,
@@ -76,14 +76,10 @@ class _Sender:
 
 @dataclass
 class _Served:
-    """A peer from its first need of a snapshot until it has caught up; the log is kept from `needs` on.
-
-    `sent` is the ID of the snapshot whose last chunk was sent on the current link.
-    """
+    """A peer from its first need of a snapshot until it has caught up; the log is kept from `needs` on."""
 
     needs: int
     lost_at: float | None = None
-    sent: bytes = b""
 
 
 class Snapshots:
@@ -120,7 +116,7 @@ class Snapshots:
         )
         self._senders: dict[str, _Sender] = {}
         self._served: dict[str, _Served] = {}
-        self._heard: dict[str, Held | None] = {}
+        self._heard: dict[str, tuple[Held | None, bool]] = {}  # see `heard`
         self._incoming: Content | None = None
         self._chunk_came_at = 0.0
         self._uncommitted_bytes = 0
@@ -129,6 +125,7 @@ class Snapshots:
         self.installed = 0
         self.sent = 0
         self._trouble: str | None = None
+        self._given_up: set[str] = set()  # the peers that `_trouble` names
 
     @property
     def damage(self) -> str | None:
@@ -198,6 +195,7 @@ class Snapshots:
             "or raise the limit"
         )
         logger.error("%s", self._trouble)
+        self._given_up = set(self._served)
         self._served.clear()
         self.spool.drop()
 
@@ -210,17 +208,19 @@ class Snapshots:
 
     # -- peers ----------------------------------------------------------------------------------------------------
 
-    def heard(self, peer: str, held: Held | None, matches: int | None) -> None:
+    def heard(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None:
         """A follower has acknowledged on its current link: what it holds of a snapshot, and up to where its log
-        matches."""
-        self._heard[peer] = held
+        matches. `is_slow`: the acknowledgement was late."""
+        self._heard[peer] = held, is_slow
         served = self._served.get(peer)
-        if served is None or matches is None:
+        if matches is None or (served is None and peer not in self._given_up):
             return
-        served.needs = max(served.needs, matches)
+        if served is not None:
+            served.needs = max(served.needs, matches)
         if self._is_close(matches):
             self._close_sender(peer)  # the transport does not cancel for a recovering voter
-            del self._served[peer]
+            self._served.pop(peer, None)
+            self._given_up.discard(peer)
             self._trouble = None
 
     def _is_close(self, index: int) -> bool:
@@ -233,7 +233,7 @@ class Snapshots:
         """The link to a peer broke. It may get the rest when it is back within `snapshot_resume_s`."""
         self._heard.pop(peer, None)
         if peer in self._served:
-            self._served[peer].lost_at, self._served[peer].sent = now(), b""
+            self._served[peer].lost_at = now()
 
     def stop_serving(self) -> None:
         """Leadership was lost or gained. Spool and log are kept for a while, in case this peer leads again."""
@@ -262,29 +262,29 @@ class Snapshots:
         chunk, last = following
         if last:
             self._close_sender(node.id)
-            self._served[node.id].sent = chunk.snapshot_id
             self.sent += 1
         return Transmission(chunk, is_first(chunk), last)
 
     def _begin_sending(self, peer: str) -> _Sender | None:
         served = self._served.setdefault(peer, _Served(self._applied_index(self._store.view())))
         served.lost_at = None
-        spool = self.spool.ready(self._journal.first_index)
+        held, is_slow = self._heard.get(peer, (None, False))
+        spool = self.spool.ready(self._journal.first_index, for_slow_link=is_slow)
         if spool is None or peer not in self._heard:
             return None  # it has not reported yet, on this link, what it holds
-        held = self._heard[peer]
         begun = held is not None and held.snapshot_id == spool.snapshot_id
-        if begun and self._is_under_way(served, spool):
-            return None
-        served.needs, served.sent = spool.index, b""
+        served.needs = spool.index
         sequence = held.next_sequence if held is not None and begun else 0
         self._senders[peer] = sender = _Sender(SpoolReader(spool, sequence))
         return sender
 
-    def _is_under_way(self, served: _Served, spool: Spool) -> bool:
-        """Whether everything was sent and the peer has not received the last chunk yet. Its resets mean nothing until
-        then."""
-        return served.sent == spool.snapshot_id
+    def is_sending(self, peer: str) -> bool:
+        """Whether a peer has been sent some chunks, and not yet the last."""
+        return peer in self._senders
+
+    def index_sent(self, peer: str) -> int:
+        """The log index of the snapshot whose last chunk this peer has just been sent."""
+        return self._served[peer].needs
 
     def begin_tick(self) -> None:
         """Each tick may send a bounded number of chunks."""

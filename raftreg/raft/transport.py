@@ -9,6 +9,8 @@ rule is one small method, so that a test can disable it and show what breaks:
 - a successful acknowledgement never makes the leader send entries again (`restored_next_index`);
 - the unacknowledged entries of a peer are bounded (`append_window`): a peer that lags gets the log in pieces
   (`_bounded`);
+- a mismatch is repaired once, however many messages in flight report it (`is_repeated_reset`);
+- a slow link gets fewer and smaller messages (`flow_control`);
 - every chunk is acknowledged, so that a long transfer does not look like silence (`chunk_keepalive`);
 - forwarded commands, utility messages and split entries never pass, in either direction.
 """
@@ -20,6 +22,7 @@ from typing import Any, Protocol
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.clock import age_now
 from raftreg.raft.engine import Core
+from raftreg.raft.flow_control import Flow, split
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import (
     CLOCK,
@@ -47,7 +50,11 @@ class Transmissions(Protocol):
 
     def cancel(self, peer: str) -> None: ...
 
-    def heard(self, peer: str, held: Held | None, matches: int | None) -> None: ...
+    def heard(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None: ...
+
+    def is_sending(self, peer: str) -> bool: ...
+
+    def index_sent(self, peer: str) -> int: ...
 
     def held(self) -> Held | None: ...
 
@@ -56,7 +63,13 @@ class RaftTransport:
     """Messages from pysyncobj go into the mailbox; messages for it are checked and delivered."""
 
     def __init__(
-        self, status: Status, mailbox: Mailbox, snapshots: Transmissions, window: AppendWindow, observers: Observers
+        self,
+        status: Status,
+        mailbox: Mailbox,
+        snapshots: Transmissions,
+        window: AppendWindow,
+        observers: Observers,
+        heartbeat_s: float,
     ) -> None:
         self._status, self._mailbox, self._snapshots = status, mailbox, snapshots
         self._window, self._observers = window, observers
@@ -71,17 +84,24 @@ class RaftTransport:
         # Peers that were sent a heartbeat while they wait for a snapshot. Their answer is a reset, which is no news: if
         # it led to the next message at once, two of them would keep each other and the leader busy.
         self._waiting: set[str] = set()
-        self._paused: list[str] = []  # observers, until the end of this tick
+        self._paused: list[str] = []  # until the end of this tick
+        self._heartbeat_s = heartbeat_s
+        self._flows: dict[str, Flow] = {}  # of observers, learners, and voters that may not have caught up
         self._core.connect(self._send)
         self._core.on_role_change(self._forget_sent)
 
     # -- out ------------------------------------------------------------------------------------------------------
 
     def open_round(self, confirmed_age: float | None) -> int:
-        """Number the append_entries of this tick; `confirmed_age`: seconds since a quorum last confirmed this
-        leader."""
+        """Number the append_entries of this tick, and leave out the observers for which none is due.
+
+        `confirmed_age`: seconds since a quorum last confirmed this leader.
+        """
         self._round += 1
         self._confirmed_age = confirmed_age
+        for peer, flow in self._flows.items():
+            if peer in self._observers and not flow.is_due() and not self._snapshots.is_sending(peer):
+                self._pause(peer)
         return self._round
 
     def _send(self, peer: str, message: Any) -> bool:
@@ -95,6 +115,8 @@ class RaftTransport:
             if "prevLogIdx" not in sent and sent["serialized"] is None:
                 self._hold(peer)
                 return False
+            if peer in self._flows and self._is_early_heartbeat(peer, sent):
+                return False
             sent = self.without_unchecked_commit(sent)
             if "prevLogIdx" not in sent:
                 sent[MEMBERSHIP] = self._status.members.encoded()
@@ -105,8 +127,32 @@ class RaftTransport:
                 self._ration(peer, sent)
             else:
                 sent = self._bounded(peer, sent)
+            if peer in self._flows or "serialized" in sent:
+                self._send_in_flow(peer, sent)
+                return True
         self._mailbox.put(peer, sent)
         return True
+
+    def _is_early_heartbeat(self, peer: str, message: AppendEntries) -> bool:
+        is_heartbeat = "prevLogIdx" in message and (peer in self._held or not message["entries"])
+        return is_heartbeat and not self._flows[peer].is_due()
+
+    def _send_in_flow(self, peer: str, message: AppendEntries) -> None:
+        flow = self._flows.get(peer) or self._begin_flow(peer)
+        transmission = message.get("serialized")
+        parts = split(message) if flow.is_slow and transmission is None else [message]
+        for part in parts:
+            flow.record_sent(self._round, part)
+            self._mailbox.put(peer, part)
+        if transmission is not None:
+            flow.repaired_in = self._round
+            if transmission.is_last:
+                self.continue_after_snapshot(peer)
+
+    def continue_after_snapshot(self, peer: str) -> None:
+        """Send the entries after the snapshot next. pysyncobj would send the whole log, which doesn't fit."""
+        self._core.set_next_index(peer, self._snapshots.index_sent(peer) + 1)
+        self._pause(peer)
 
     def _stamp_acknowledgement(self, message: Acknowledgement) -> None:
         if message["reset"] and not message["success"]:
@@ -128,16 +174,19 @@ class RaftTransport:
     def _ration(self, observer: str, message: AppendEntries) -> None:
         if self._observers.ration(observer, message, receives_snapshot=observer in self._held):
             self._core.set_next_index(observer, message["prevLogIdx"] + 1 + len(message["entries"]))
-            # pysyncobj would send the rest during a whole heartbeat period; to it, the observer is away until then.
-            self._core.pause(observer)
-            self._paused.append(observer)
+            self._pause(observer)  # pysyncobj would send the rest during a whole heartbeat period
+
+    def _pause(self, peer: str) -> None:
+        """Hide a peer from pysyncobj until the end of this tick. That would cancel a snapshot that is being sent."""
+        self._core.pause(peer)
+        self._paused.append(peer)
 
     def end_tick(self) -> None:
-        """pysyncobj's tick is over: observers that were paused get the rest with the next heartbeat."""
+        """pysyncobj's tick is over: peers that were paused get the rest with the next heartbeat."""
         paused, self._paused = self._paused, []
-        for observer in paused:
-            if observer in self._observers:
-                self._core.resume_sending(observer)
+        for peer in paused:
+            if self._status.is_linked(peer):
+                self._core.resume_sending(peer)
 
     def _bounded(self, peer: str, message: AppendEntries) -> AppendEntries:
         """An append_entries with as many entries as this peer may have unacknowledged; pysyncobj goes on after them."""
@@ -194,8 +243,11 @@ class RaftTransport:
         if not self._status.is_voter(peer) and peer not in self._observers:
             return  # it was removed a moment ago
         matches = message["next_node_idx"] - 1 if message["success"] else None
-        self._snapshots.heard(peer, snapshot_held(message), matches)
         self._window.answered(peer, matches or 0)
+        if message["reset"] or peer in self._flows:
+            self._update_flow(peer, message)
+        is_slow = peer in self._flows and self._flows[peer].is_slow
+        self._snapshots.heard(peer, snapshot_held(message), matches, is_slow=is_slow)
         if message.get(RECOVERING) and message["success"]:
             message["success"] = False  # a voter that may have forgotten promises commits nothing
         before = self._core.next_index(peer)
@@ -215,6 +267,29 @@ class RaftTransport:
             self._resume(peer, message["next_node_idx"])
         elif message["success"]:
             self._core.set_next_index(peer, self.restored_next_index(before, self._core.next_index(peer)))
+
+    def _update_flow(self, peer: str, message: Acknowledgement) -> None:
+        """Record an acknowledgement. A voter's flow control ends when it has caught up."""
+        flow = self._flows.get(peer) or self._begin_flow(peer)
+        echo = message.get(ROUND)
+        if not isinstance(echo, int):
+            return
+        flow.record_acknowledged(echo)
+        if message["reset"]:
+            if self.is_repeated_reset(flow, echo):
+                message["reset"] = False
+            else:
+                flow.repaired_in = self._round
+        elif message["success"] and peer not in self._observers and peer not in self._held:
+            del self._flows[peer]
+
+    def _begin_flow(self, peer: str) -> Flow:
+        self._flows[peer] = Flow(self._heartbeat_s)
+        return self._flows[peer]
+
+    def is_repeated_reset(self, flow: Flow, echo: int) -> bool:
+        """Whether a reset answers a message from before the repair. Each would have the same data sent again."""
+        return echo <= flow.repaired_in
 
     def _resume(self, peer: str, next_index: int) -> None:
         if self._window.is_full(peer):
@@ -259,6 +334,7 @@ class RaftTransport:
     def link_up(self, voter: str) -> None:
         self.links_made += 1
         self._status.connected.add(voter)
+        self._begin_flow(voter)
         self._core.voter_connected(voter)
 
     def link_down(self, voter: str) -> None:
@@ -269,6 +345,7 @@ class RaftTransport:
 
     def observer_up(self, observer: str) -> None:
         self._observers.add(observer)
+        self._begin_flow(observer)
         self._core.observer_connected(observer)
 
     def observer_down(self, observer: str) -> None:
@@ -282,10 +359,13 @@ class RaftTransport:
         self._held.clear()
         self._waiting.clear()
         self._window.forget_all()
+        for peer in (*self._status.connected, *self._observers):
+            self._begin_flow(peer)
 
     def _forget(self, peer: str) -> None:
         self._held.pop(peer, None)
         self._waiting.discard(peer)
         self._window.forget(peer)
         self._clocks.pop(peer, None)
+        self._flows.pop(peer, None)
         self._snapshots.cancel(peer)

@@ -23,12 +23,18 @@ def forget_the_hidden_tail(journal: Journal) -> None:
     journal._stash = []
 
 
+@pytest.fixture
+def repeated_resets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader sends its data again for every reset, as release 0.4.0 does. Safety must not depend on that."""
+    monkeypatch.setattr(RaftTransport, "is_repeated_reset", lambda *_: False)
+
+
 def lost(acknowledged: list[str], survivors: list[str]) -> list[str]:
     return [value for value in acknowledged if value not in survivors]
 
 
 @with_and_without((Journal, "end_message", forget_the_hidden_tail))
-@pytest.mark.usefixtures("small_batches")
+@pytest.mark.usefixtures("small_batches", "repeated_resets")
 def test_a_resend_that_is_cut_off_half_way_takes_back_nothing_acknowledged(cluster: Cluster, rule: bool) -> None:
     """Two heartbeats in flight make two resets, so the same entries are sent twice; the leader dies in the second."""
     cluster.isolate("C")
@@ -281,6 +287,7 @@ def test_a_snapshot_chunk_commits_nothing_of_a_divergent_tail(make_cluster: Make
 
 
 @with_and_without((Journal, "end_message", forget_the_hidden_tail), (Snapshots, "_is_newer", lambda *_: True))
+@pytest.mark.usefixtures("repeated_resets")
 def test_a_second_copy_of_a_snapshot_deletes_no_later_entry(make_cluster: MakeCluster, rule: bool) -> None:
     """Two resets in flight make the same snapshot leave twice; in between B has acknowledged newer entries."""
     cluster = led(make_cluster, limits=WHOLE_SNAPSHOTS)
@@ -366,3 +373,20 @@ def test_one_leader_per_term_and_nothing_applied_twice_after_many_elections(make
     values = cluster.values("A")
     assert values == [f"round{round_}" for round_ in range(6)] == acknowledged
     assert cluster.values("B") == cluster.values("C") == values
+
+
+def test_a_timeout_that_ends_within_a_tick_does_not_skip_the_pre_vote(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follower = cluster.nodes["C"]
+    term = follower.term
+
+    def pass_the_deadline() -> None:
+        cluster.clock.now = follower.core.election_deadline + 0.001
+
+    with monkeypatch.context() as patch:
+        patch.setattr(follower.snapshots, "begin_tick", pass_the_deadline)
+        cluster.tick("C")
+    cluster.tick("C")
+    assert follower.term == term
+    assert cluster.in_flight("C", "B")[-1]["type"] == "pre_vote"

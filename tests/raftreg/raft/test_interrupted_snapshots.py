@@ -11,6 +11,7 @@ import pytest
 
 from raftreg.raft import snapshots
 from raftreg.raft.snapshots import Snapshots
+from raftreg.raft.transport import RaftTransport
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from tests.raftreg.raft.conftest import MakeCluster, with_and_without
@@ -124,7 +125,7 @@ class SlowLink:
 
 
 @pytest.mark.slow
-@with_and_without((Snapshots, "_is_under_way", lambda *_: False))
+@with_and_without((RaftTransport, "is_repeated_reset", lambda *_: False))
 def test_a_late_reset_does_not_bring_a_snapshot_again_nor_hold_back_trimming(
     make_cluster: MakeCluster, rule: bool
 ) -> None:

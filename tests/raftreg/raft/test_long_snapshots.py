@@ -91,7 +91,10 @@ def test_writes_at_full_speed_do_not_keep_a_peer_out(make_cluster: MakeCluster, 
         assert len(cluster.log("A")) < 10, "what was kept for C is trimmed when C has it"
 
 
-def test_a_log_that_grows_out_of_bounds_is_trimmed_and_the_peer_begins_again(make_cluster: MakeCluster) -> None:
+@pytest.mark.parametrize("link_breaks", [False, True])
+def test_a_log_that_grows_out_of_bounds_is_trimmed_and_the_peer_begins_again(
+    make_cluster: MakeCluster, link_breaks: bool
+) -> None:
     limits = replace(SMALL_SNAPSHOTS, log_keep_bytes=500, log_serving_bytes_max=2_000, snapshot_resume_s=1000.0)
     cluster = behind_a_snapshot(make_cluster, values=200, limits=limits)
     cluster.heal("C")
@@ -105,6 +108,10 @@ def test_a_log_that_grows_out_of_bounds_is_trimmed_and_the_peer_begins_again(mak
             break
     assert "log_serving_bytes_max" in (leader.snapshots.trouble or "")
     assert longest < 3_000
+    if link_breaks:  # then no data in flight can complete its log
+        cluster.isolate("C")
+        cluster.heal("C")
+        cluster.settle()
     cluster.settle(times=2)
     assert cluster.values("C") == cluster.values("A")
     assert leader.snapshots.trouble is None

@@ -71,8 +71,6 @@ def service(users, tmp_path_factory):
 @pytest.fixture
 async def cluster(tmp_path):
     async with registry(tmp_path) as cluster:
-        async with cluster.client() as client:
-            await client.raise_level()
         yield cluster
 
 

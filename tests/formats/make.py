@@ -150,7 +150,7 @@ async def drain(client: Client) -> None:
 
 
 async def make_peer(directory: Path, kept: Path) -> dict[str, Any]:
-    async with registry(directory, limits=LIMITS) as cluster, cluster.client() as client:
+    async with registry(directory, limits=LIMITS, level=1) as cluster, cluster.client() as client:
         await fill(client, cluster.peers["a"])
         await client.revoke(Revocation.make(load_authority(cluster.directory), "client", "app"))
         await cluster.stop("a")
@@ -219,7 +219,7 @@ def entries(store: Store) -> list[tuple[bytes | None, list[dict[str, Any]]]]:
 
 async def make_gateway(directory: Path, kept: Path) -> dict[str, Any]:
     """Writes that were drained, that the registry refused, and that wait for it; an image that was deleted."""
-    async with registry(directory, limits=LIMITS) as cluster:
+    async with registry(directory, limits=LIMITS, level=1) as cluster:
         async with cluster.client() as client:
             await client.raise_level()
             await client.set_metadef("OS::Compute::Quota", {"visibility": "public", "tags": [{"name": "t"}]})

@@ -110,7 +110,7 @@ def test_raising_the_level_builds_the_index_in_steps_between_writes_and_restarts
 
 
 async def test_answers_and_idempotency_keys_hold_across_the_raise(tmp_path):
-    async with registry(tmp_path, limits=make.LIMITS) as cluster, cluster.client() as client:
+    async with registry(tmp_path, limits=make.LIMITS, level=1) as cluster, cluster.client() as client:
         await cluster.stop("a")
         shutil.rmtree(cluster.configs["a"].data_dir / "store")
         make.unpack_store(FIRST / "peer.tar.xz", cluster.configs["a"].data_dir / "store")

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 from chaos.cluster.ports import Reservation
 from raftreg import config, main
@@ -26,6 +27,8 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
+from raftreg.state import queries
+from raftreg.state.tables import FEATURE_LEVEL
 
 READY_S = 60.0
 # Ports that are reserved at a time. A test needs a dozen.
@@ -36,6 +39,11 @@ GATEWAYS = {"ams-1": "ams", "ams-2": "ams", "fra-1": "fra"}
 # may break and no leader change. Tests of failure detection use real processes or the simulator.
 STEADY = Timing(raft_min_timeout_s=5.0, raft_max_timeout_s=6.0, leader_fallback_s=5.0, link_silence_s=10.0)
 STEADY_CONNECT_S = 5.0
+
+from_level_1 = pytest.mark.parametrize("initial_level", [1], ids=["level-1"])
+"""Starts the fixture `cluster` at the first feature level."""
+with_empty_changefeed = from_level_1
+"""For tests that count revisions from 0: each raise of the level is a change."""
 
 
 def free_ports(count: int) -> list[int]:
@@ -64,7 +72,7 @@ async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float = REA
 class Registry:
     """The peers of one cluster; each can be stopped and started again."""
 
-    def __init__(self, directory: Path, names: str, limits: Limits, api_tls: bool, level: int = 1) -> None:
+    def __init__(self, directory: Path, names: str, limits: Limits, api_tls: bool, level: int) -> None:
         self.directory = directory
         ports = iter(free_ports(2 * len(names)))
         peers = [PlannedPeer(name, f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}") for name in names]
@@ -102,6 +110,9 @@ class Registry:
 
     async def is_linked(self) -> bool:
         return all(peer.raft.is_connected(other) for peer in self.peers.values() for other in peer.raft.others)
+
+    async def has_level(self, level: int) -> bool:
+        return all(queries.level(peer.store.view()) >= level for peer in self.peers.values())
 
     async def leader(self) -> str:
         """Wait for a leader that has applied an entry of its term. Returns its name."""
@@ -192,15 +203,16 @@ async def registry(
     *,
     limits: Limits = Limits(),  # noqa: B008 - frozen
     api_tls: bool = True,
-    level: int = 1,
+    level: int = FEATURE_LEVEL,
 ) -> AsyncIterator[Registry]:
-    """A running cluster with a leader and all links. Each letter of `names` is a peer."""
+    """A running cluster with a leader, all links, and `level` in force. Each letter of `names` is a peer."""
     cluster = Registry(directory / "cluster", names, limits, api_tls, level)
     try:
         for name in names:
             await cluster.start(name)
         await cluster.leader()
         await until(cluster.is_linked)
+        await until(lambda: cluster.has_level(level))
         yield cluster
     finally:
         await cluster.stop_all()

@@ -76,7 +76,7 @@ class Cloud:
 @contextlib.asynccontextmanager
 async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int | None = None) -> AsyncIterator[Cloud]:
     """The page is that of `raftreg console`."""
-    async with registry(directory, peers, limits=LASTING) as cluster, cluster.client() as client:
+    async with registry(directory, peers, limits=LASTING, level=1) as cluster, cluster.client() as client:
         await client.raise_level(level)
         await live_zones(client, "ams", "fra")
         async with TestServer(build_local_app(client, "token")) as server:

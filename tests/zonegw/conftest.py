@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, registry
 from zonegw.config.limits import Limits
@@ -31,8 +32,14 @@ async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Registry]:
-    async with registry(tmp_path) as cluster:
+def initial_level() -> int:
+    """The feature level at which `cluster` starts. Tests that need an older level parametrize this fixture."""
+    return FEATURE_LEVEL
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path, initial_level: int) -> AsyncIterator[Registry]:
+    async with registry(tmp_path, level=initial_level) as cluster:
         yield cluster
 
 

@@ -12,8 +12,9 @@ from raftreg import errors
 from raftreg.cli import main as registry_cli
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running
-from tests.harness.registry import Registry, registry, until
+from tests.harness.registry import Registry, from_level_1, registry, until
 from tests.zonegw.api.test_request_log import id_of, only_file
 from zonegw.cli import main as gateway_cli
 
@@ -33,6 +34,7 @@ async def zonegw(directory: Path, *arguments: str, status: int = 0) -> str:
 
 
 @pytest.mark.slow
+@from_level_1
 async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_compaction(
     cluster: Registry, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,7 +92,7 @@ async def test_the_list_of_zones_has_the_endpoints_of_gateways_and_marks_one_tha
             await client.register_gateway("ams", name, f"https://{name}:9293")
 
         async def is_marked() -> bool:
-            await client.heartbeat("ams", "ams-1")
+            await client.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
             return "ams-1, ams-2 (away)" in await raftreg(cluster, "zone", "list")
 
         await until(is_marked)

@@ -22,7 +22,7 @@ from raftreg.state.commands import RETIREMENT_IMAGES_MAX
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.parked import taken
-from tests.harness.registry import Registry
+from tests.harness.registry import Registry, from_level_1
 from zonegw.api.interzone import READY_PATH
 from zonegw.cli import main as zonegw_command
 from zonegw.database import zone_end
@@ -110,6 +110,7 @@ async def test_a_gateway_with_an_empty_store_says_that_its_queued_writes_are_los
 
 
 @pytest.mark.slow
+@from_level_1
 async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_interruption(
     cluster: Registry, client: Client
 ) -> None:
@@ -155,7 +156,6 @@ async def test_a_live_zone_that_is_retired_keeps_its_data_and_the_others_go_on_w
     cluster: Registry, client: Client, fra: Zone, ams: Zone, tmp_path: Path
 ) -> None:
     """There is no further heartbeat, so fra has only the changefeed to learn it from."""
-    await client.raise_level()
     alone, copied = await fra.create_active(BLOB, name="alone"), await copied_to_ams(fra, ams)
     files = [file_of(fra, image) for image in (alone, copied)]
 
@@ -190,7 +190,6 @@ async def test_a_live_zone_that_is_retired_keeps_its_data_and_the_others_go_on_w
 async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
-    await client.raise_level()
     await client.register_zone("fra")
     async with running(tmp_path / "ams", registry=cluster, zone="ams", far_garbage_retry_s=0.05, **PROMPT) as ams:
         store = ams.gateway.store
@@ -219,7 +218,6 @@ async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_
         assert await fra.rename(renamed, "after") == 200
         assert await fra.status("DELETE", deleted["self"]) == 204
         file_of(fra, damaged).write_bytes(b"rotten")
-    await client.raise_level()
     await client.register_zone("ams")
     await retire(cluster, "--force")
 

@@ -15,6 +15,7 @@ from raftreg import errors
 from raftreg.config import Limits
 from raftreg.protocol import wire
 from raftreg.state.commands import SESSION_WINDOW
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, registry, until
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
@@ -260,7 +261,7 @@ async def test_a_gateway_acts_for_itself_and_its_zone_only(cluster: Registry) ->
         assert (await operator("PUT", "zones/fra", {})).status == 200
         assert (await gateway("PUT", "zones/ams", {})).status == 200
         assert (await gateway("PUT", "zones/ams/gateways/ams-1", {"endpoint": "https://x:1"})).status == 200
-        assert (await gateway("POST", "zones/ams/heartbeat")).status == 200
+        assert (await gateway("POST", "zones/ams/heartbeat", {"level": FEATURE_LEVEL})).status == 200
         assert (await gateway("POST", "sessions", session())).status == 200
         for method, path, body in [
             ("PUT", "zones/fra", {}),

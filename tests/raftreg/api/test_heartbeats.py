@@ -87,7 +87,6 @@ async def test_a_message_does_what_a_request_does(cluster: Registry) -> None:
 
 async def test_refusals_reach_the_gateway_with_their_reason(cluster: Registry) -> None:
     async with beating(cluster) as gateway, cluster.client() as operator:
-        await operator.raise_level()
         with pytest.raises(errors.GatewayTooOld):
             await beat(gateway, level=1)
         await until_open(cluster, gateway)

@@ -19,6 +19,7 @@ from raftreg.api.metrics import STREAMS, PeerMetrics
 from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.peer import census
+from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
 from tests.harness.registry import READY_S, Http, free_ports, registry, until
 from tests.harness.scrapes import samples
@@ -89,7 +90,6 @@ async def test_servers_are_counted_in_few_series_and_again_without_a_new_revisio
         await until(are_counted)
 
     monkeypatch.setattr(census, "SERVER_ZONES_MAX", 1)
-    await client.raise_level()
     await live_zones(client, "ams", "fra", "lon")
     await client.set_rule("backups", BACKUPS)
     await back_up(client, "web-1", "ams", "fra", age_h=3)
@@ -131,7 +131,7 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
     zones = 10
     for number in range(zones):
         await client.register_zone(f"z{number}")
-    await client.heartbeat("z0", "none")
+    await client.heartbeat("z0", "none", level=FEATURE_LEVEL)
     seen: dict[str, float] = {}
 
     async def are_counted() -> bool:

@@ -275,7 +275,7 @@ def check_headers(given: Mapping[str, str], response: dict[str, Any]) -> None:
 
 @pytest.fixture
 async def checked(tmp_path: Path) -> AsyncIterator[CheckedHttp]:
-    async with registry(tmp_path) as cluster, cluster.http() as http:
+    async with registry(tmp_path, level=1) as cluster, cluster.http() as http:
         yield CheckedHttp(http, cluster.directory)
 
 

@@ -26,7 +26,7 @@ from raftreg.protocol.feed_filter import FeedFilter
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
 from raftreg.state.tables import FEATURE_LEVEL
-from tests.harness.registry import READY_S, Registry, registry, until
+from tests.harness.registry import READY_S, Registry, registry, until, with_empty_changefeed
 
 
 async def beat(gateway: Client, depth: int = 0) -> Any:
@@ -75,7 +75,6 @@ async def test_a_gateway_stays_with_followers_whoever_leads_until_it_is_revoked(
         async with contextlib.aclosing(gateway.changes("1.0", heartbeat_s=0.1)) as feed:
             await operator.transfer_leadership(await settled(1))
             follower = await settled(2)
-            await operator.raise_level()
             gateway.endpoints.slack_s, answered = 1, {}
             await gateway.request("POST", "zones/ams/deletions", body={"numbers": [1]}, safe=True, answered=answered)
             assert answered["X-Raftreg-Peer"] != answered["X-Raftreg-Leader"]
@@ -128,7 +127,9 @@ async def test_a_summary_begins_no_lease_replaces_no_later_report_and_is_not_for
     async with cluster.client() as operator, sparing(cluster) as gateway, cluster.http("a") as peer:
         for zone in ("ams", "fra"):
             await operator.register_zone(zone)
-        await gateway.heartbeat("ams", "ams-1", report=ZoneReport(state="online", every_s=600), relay=True)
+        await gateway.heartbeat(
+            "ams", "ams-1", level=FEATURE_LEVEL, report=ZoneReport(state="online", every_s=600), relay=True
+        )
         assert (await peer("POST", "heartbeats", {"heartbeats": rows})).status == 200
         assert (await peer("POST", "heartbeats", {"heartbeats": rows * relay.SUMMARY_ROWS_MAX})).status == 400
         with pytest.raises(errors.Forbidden):
@@ -139,6 +140,7 @@ async def test_a_summary_begins_no_lease_replaces_no_later_report_and_is_not_for
         assert [zone["zone"] for zone in (await operator.request("GET", "activity"))["zones"]] == ["fra"]
 
 
+@with_empty_changefeed
 async def test_the_directory_and_a_quiet_feed_change_with_gateways_and_not_with_leases(cluster: Registry) -> None:
     view, draw = cluster.peers["a"].reads.view, random.Random(1)
     table, endpoints, changed = ZoneTable(view), {}, 0

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.protocol import wire
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import registry
 from tests.harness.request_lines import RequestLines
 
@@ -45,7 +46,7 @@ async def test_writes_and_refusals_have_lines_at_the_follower_and_the_leader(
             assert (await ask("PUT", "zones/ams", {})).status == 200
             assert (await ask("PUT", "zones/ams/gateways/ams-1", {})).status == 200
             assert (await ask("GET", path)).status == 200
-            assert (await ask("POST", "zones/ams/heartbeat", {})).status == 200
+            assert (await ask("POST", "zones/ams/heartbeat", {"level": FEATURE_LEVEL})).status == 200
             assert (await ask("POST", "ids", {"count": 1})).status == 201
             await log.one(path=f"{wire.PREFIX}/ids")
         assert [line["method"] for line in log.having(certificate="gateway ams-1")] == ["PUT", "PUT", "POST"]

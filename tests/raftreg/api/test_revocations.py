@@ -24,7 +24,7 @@ from raftreg.offline import init
 from raftreg.protocol import wire
 from raftreg.state import machine
 from tests.harness.gateway import running, until
-from tests.harness.registry import Registry, registry
+from tests.harness.registry import Registry, from_level_1, registry
 from tests.harness.restoring import Restorable, in_epoch, zone_of
 
 
@@ -32,6 +32,7 @@ def revocation(cluster: Registry, role: str, name: str) -> Revocation:
     return Revocation.make(certificates.load_authority(cluster.directory), role, name)
 
 
+@from_level_1
 async def test_what_would_lock_out_the_wrong_certificates_is_refused(
     cluster: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,7 +63,6 @@ async def test_what_would_lock_out_the_wrong_certificates_is_refused(
 
 async def test_a_revocation_holds_after_a_restart_and_for_requests_that_a_follower_forwards(cluster: Registry) -> None:
     async with cluster.client() as operator:
-        await operator.raise_level()
         revoked = revocation(cluster, "client", "app")
         await operator.revoke(revoked)
     await cluster.stop("a")
@@ -84,7 +84,6 @@ async def test_a_new_certificate_of_a_revoked_name_can_write_through_a_follower(
     async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
         leader = cluster.peers[await cluster.leader()]
         await until(lambda: len(leader.links.levels()) == 2, "links to both followers")
-        await operator.raise_level()
         await operator.revoke(revocation(cluster, "client", "app"))
         init.add_certificates(cluster.directory, {}, ["app"], replace=True)
         async with cluster.http("app", at=min(cluster.peers.keys() - {leader.config.name})) as http:
@@ -102,7 +101,6 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
     ):
         await ams.drained()
         await fra.drained()
-        await operator.raise_level()
         await until(lambda: bool(ams.gateway.sync.zones.endpoints("fra")), "the endpoint of fra")
         (endpoint,) = ams.gateway.sync.zones.endpoints("fra")
         assert (await ams.gateway.machine.blobs.link.client._request("fra", "GET", endpoint)).status == 404
@@ -126,6 +124,7 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
 
 
 @pytest.mark.slow
+@from_level_1
 async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -157,7 +156,6 @@ async def test_a_restored_registry_gets_later_revocations_back_and_fences_no_new
 ) -> None:
     restorable = Restorable(cluster)
     async with cluster.client() as operator:
-        await operator.raise_level()
         backup = await restorable.save()
         revoked = [revocation(cluster, "client", "app"), revocation(cluster, "gateway", "fra-1")]
         for one in revoked:
@@ -183,8 +181,6 @@ async def test_a_restored_registry_gets_later_revocations_back_and_fences_no_new
 async def test_the_command_warns_of_a_name_that_this_role_does_not_have(
     cluster: Registry, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with cluster.client() as operator:
-        await operator.raise_level()
     roles = ("peer", "gateway", "client", "operator")
     for role, name in [("client", "app"), ("client", "operator"), *((role, "typo") for role in roles)]:
         assert (
@@ -248,7 +244,6 @@ async def test_a_stolen_peer_that_hides_the_others_from_a_gateway_can_not_hide_i
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with thief_with(stolen_observer(cluster, tmp_path / "near")) as thief, cluster.client() as operator:
-        await operator.raise_level()
         monkeypatch.setattr(Registry, "urls", [*cluster.urls, thief.url])
         async with running(tmp_path / "fra", registry=cluster, zones_refresh_s=0.5) as fra:
             await until(lambda: sum("/zones/" in path for path in thief.asked) > 3, "the thief to get the requests")

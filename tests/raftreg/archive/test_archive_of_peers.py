@@ -48,16 +48,7 @@ async def answers(cluster, at):
     return [(answer.status, answer.body) for answer in found]
 
 
-async def raise_level(cluster, client):
-    async def are_linked():
-        return all(peer.raft.is_connected(other) for peer in cluster.peers.values() for other in peer.raft.others)
-
-    await until(are_linked)
-    await client.raise_level()
-
-
 async def delete_one(cluster, client):
-    await raise_level(cluster, client)
     for alias in ("gone", "live"):
         await client.create_image(uuid=uuid_of(alias), attributes={"name": alias})
     await client.delete_image(1)
@@ -201,21 +192,23 @@ async def test_a_backup_brings_back_a_lost_archive_which_expires_later(tmp_path)
 async def test_images_of_a_zone_reach_the_archive_and_leave_few_rows_at_its_gateway(tmp_path, monkeypatch):
     monkeypatch.setattr("zonegw.database.markers.MARKERS_MAX", 2)
     bounds = {"deleted_uuids_max": 2, "queue_retain_max_writes": 2}
-    async with registry(tmp_path, limits=LIMITS) as cluster, cluster.client() as client:
-        await client.raise_level()
-        async with gateway.running(tmp_path / "zone", registry=cluster, **bounds) as zone:
-            await zone.drained()
-            images = [await zone.create_active(b"data") for _ in range(6)]
-            await zone.drained()
-            for image in images:
-                assert await zone.status("DELETE", image["self"]) == 204
-            await zone.drained()
-            await client.compact(floor=1000)
-            await gateway.until(lambda: archived.totals(cluster.peers["a"].reads.view()).images == 6, "the archive")
-            read = zone.gateway.store.read
-            await gateway.until(lambda: all(read().count(name) <= 2 for name in set(TABLES) - {"meta"}), "few rows")
-            meta = b"".join(b"".join(row) for row in read().scan("meta"))
-            assert sum(image["id"].encode() in meta for image in images) <= 2
+    async with (
+        registry(tmp_path, limits=LIMITS) as cluster,
+        cluster.client() as client,
+        gateway.running(tmp_path / "zone", registry=cluster, **bounds) as zone,
+    ):
+        await zone.drained()
+        images = [await zone.create_active(b"data") for _ in range(6)]
+        await zone.drained()
+        for image in images:
+            assert await zone.status("DELETE", image["self"]) == 204
+        await zone.drained()
+        await client.compact(floor=1000)
+        await gateway.until(lambda: archived.totals(cluster.peers["a"].reads.view()).images == 6, "the archive")
+        read = zone.gateway.store.read
+        await gateway.until(lambda: all(read().count(name) <= 2 for name in set(TABLES) - {"meta"}), "few rows")
+        meta = b"".join(b"".join(row) for row in read().scan("meta"))
+        assert sum(image["id"].encode() in meta for image in images) <= 2
 
 
 async def test_several_files_outlive_changes_of_leader_a_recovery_and_a_new_voter(tmp_path, monkeypatch):
@@ -238,7 +231,6 @@ async def test_several_files_outlive_changes_of_leader_a_recovery_and_a_new_vote
     monkeypatch.setattr(archiver.Archiver, "_propose", interrupted)
     async with registry(tmp_path, "abc", limits=dataclasses.replace(LIMITS, log_keep_entries=4)) as cluster:
         async with cluster.client() as client:
-            await raise_level(cluster, client)
             for number in numbers:
                 await client.create_image(attributes={"name": f"backup {number}"})
                 await client.delete_image(number)
@@ -287,7 +279,6 @@ async def test_late_and_repeated_writes_of_a_zone_do_not_bring_back_archived_ima
         assert restoring.parked(zone) == [(image["id"], "update_image", "image_deleted") for image in parked]
 
     async with registry(tmp_path, limits=LIMITS) as cluster, cluster.client() as client:
-        await client.raise_level()
         saving = restoring.Restorable(cluster)
         async with restoring.zone_of(saving, tmp_path) as zone:
             images = [await zone.create(name="old") for _ in range(4)]

@@ -24,7 +24,6 @@ async def cloud(tmp_path, monkeypatch):
     monkeypatch.setattr(distribution, "POLL_S", 0.02)
     monkeypatch.setattr(distribution, "SETTLE_S", 0.05)
     async with registry(tmp_path, "a", limits=LONG_LEASES) as cluster, cluster.client() as client:
-        await client.raise_level()
         await live_zones(client, "ams", "fra")
         yield cluster, client
 
@@ -89,7 +88,7 @@ async def test_what_is_no_base_image_or_no_zone_is_an_error(cloud):
 
 
 async def test_below_level_6_it_says_what_to_do(tmp_path):
-    async with registry(tmp_path, "a") as cluster:
+    async with registry(tmp_path, "a", level=1) as cluster:
         assert "raftreg level raise" in (await run(cluster, "image distribution --wait", FAILED)).err
 
 

@@ -25,7 +25,6 @@ async def applied(client):
 @pytest.fixture
 async def cloud(tmp_path):
     async with registry(tmp_path, "a", limits=LONG_LEASES) as cluster, cluster.client() as client:
-        await client.raise_level()
         await live_zones(client, "ams", "fra")
         await client.set_rule("backups", BACKUPS)
         await applied(client)

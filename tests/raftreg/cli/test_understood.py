@@ -53,7 +53,6 @@ async def beat(client, zone, stores=""):
 
 async def populate(client):
     """Project demo has two servers in fra, and project shop one in lon. No zone is live."""
-    await client.raise_level()
     for zone in ("ams", "fra", "lon"):
         await client.register_gateway(zone, f"{zone}-1", f"https://{zone}.example:9293")
     for server in ("web", "web", "db"):

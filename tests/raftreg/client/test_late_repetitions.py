@@ -32,7 +32,6 @@ class Recording(Client):
 @pytest.fixture
 async def client(tmp_path: Path) -> AsyncIterator[Recording]:
     async with registry(tmp_path, api_tls=False) as cluster, Recording([cluster.url("a")], deadline_s=WAIT_S) as client:
-        await client.raise_level()
         yield client
 
 

@@ -18,7 +18,8 @@ from raftreg.console import overview, page, servers
 from raftreg.console.local import TOKEN_HEADER, build_local_app
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
-from tests.harness.registry import Http, Registry, registry, until
+from raftreg.state.tables import FEATURE_LEVEL
+from tests.harness.registry import Http, Registry, from_level_1, registry, until
 from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
 TOKEN = "t" * 32
@@ -31,8 +32,10 @@ async def test_a_follower_shows_all_peers_and_what_the_leader_has_heard_of_the_z
         follower, gone = (name for name in "abc" if name != leader)
         async with cluster.client("ams-1", at=follower) as gateway, cluster.http("app", at=follower) as http:
             await gateway.register_zone("ams")
-            await gateway.heartbeat("ams", "ams-1", report=ZoneReport(state="online", every_s=0.5, queue_depth=7))
-            await gateway.heartbeat("ams", "ams-1")
+            await gateway.heartbeat(
+                "ams", "ams-1", level=FEATURE_LEVEL, report=ZoneReport(state="online", every_s=0.5, queue_depth=7)
+            )
+            await gateway.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
             await cluster.stop(gone)
             seen: dict[str, Any] = {}
 
@@ -69,6 +72,7 @@ async def test_many_pages_cost_the_peers_as_much_as_one(
     assert all(other is first for other in others)
 
 
+@from_level_1
 async def test_the_report_on_servers_is_made_once_for_many_pages_and_reused(
     cluster: Registry, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,7 +93,6 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
     http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(console, "ZONES_MAX", 2)
-    await client.raise_level()
     await client.register_zone("aa-away")
     await live_zones(client, "aa-well", "ams", "fra")
     await client.set_rule("backups", BACKUPS)
@@ -112,7 +115,7 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
 )
 async def test_a_report_is_bounded_and_may_have_unknown_names(http: Http, query: str, status: int) -> None:
     await http("PUT", "zones/ams")
-    assert (await http("POST", f"zones/ams/heartbeat?{query}")).status == status
+    assert (await http("POST", f"zones/ams/heartbeat?{query}", {"level": FEATURE_LEVEL})).status == status
 
 
 @pytest.mark.parametrize("api_tls", [True, False])

@@ -14,6 +14,7 @@ from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.state import queries
 from raftreg.state.schema import Command
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Registry, registry
 
 
@@ -38,30 +39,30 @@ async def test_a_zone_is_live_from_its_first_heartbeat_until_a_term_of_silence(c
     leases = keeper(cluster, clock)
     await leases.check()
     for zone in ("ams", "fra"):
-        assert await leases.heartbeat(zone, f"{zone}-1") == {
-            "zone": zone, "gateway": f"{zone}-1", "live": True, "lease_s": 10.0, "level": 1,
+        assert await leases.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL) == {
+            "zone": zone, "gateway": f"{zone}-1", "live": True, "lease_s": 10.0, "level": FEATURE_LEVEL,
         }  # fmt: skip
     assert live(cluster) == {"ams", "fra"}
     clock.now += 6
-    await leases.heartbeat("ams", "ams-1")
+    await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     clock.now += 6
     assert await leases.check() == ["fra"]
     assert live(cluster) == {"ams"}
-    await leases.heartbeat("fra", "fra-1")
+    await leases.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     assert live(cluster) == {"ams", "fra"}
 
 
 async def test_heartbeats_that_change_nothing_are_no_commands(cluster: Registry) -> None:
     leases = keeper(cluster, Clock())
-    await leases.heartbeat("ams", "ams-1")
+    await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     applied = cluster.peers["a"].raft.applied
     for _ in range(10):
-        await leases.heartbeat("ams", "ams-1")
+        await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     assert cluster.peers["a"].raft.applied == applied
 
 
 async def test_a_new_leader_grants_every_lease_a_full_term(cluster: Registry) -> None:
-    await keeper(cluster, Clock()).heartbeat("ams", "ams-1")
+    await keeper(cluster, Clock()).heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     clock = Clock()
     successor = keeper(cluster, clock)
     assert await successor.check() == []
@@ -72,10 +73,10 @@ async def test_a_new_leader_grants_every_lease_a_full_term(cluster: Registry) ->
 
 
 async def test_a_follower_names_the_leader_and_lets_no_lease_lapse(cluster: Registry, clock: Clock) -> None:
-    await keeper(cluster, clock).heartbeat("ams", "ams-1")
+    await keeper(cluster, clock).heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     follower = keeper(cluster, clock, name="b")
     with pytest.raises(errors.NotLeader) as refused:
-        await follower.heartbeat("ams", "ams-1")
+        await follower.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     assert refused.value.leader == "a"
     clock.now += 100
     assert await follower.check() == []
@@ -84,13 +85,13 @@ async def test_a_follower_names_the_leader_and_lets_no_lease_lapse(cluster: Regi
 
 async def test_an_unknown_zone_is_refused(cluster: Registry) -> None:
     with pytest.raises(errors.NotFound, match="not registered"):
-        await keeper(cluster, Clock()).heartbeat("nowhere", "x")
+        await keeper(cluster, Clock()).heartbeat("nowhere", "x", level=FEATURE_LEVEL)
 
 
 async def test_the_running_keeper_lets_leases_lapse_by_itself(cluster: Registry) -> None:
     peer = cluster.peers["a"]
     leases = LeaseKeeper(peer.proposer, peer.reads, peer_name="a", lease_s=0.2)
-    await leases.heartbeat("ams", "ams-1")
+    await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
     running = asyncio.create_task(leases.run())
     async with asyncio.timeout(10):
         while live(cluster):  # noqa: ASYNC110 - the state has no event
@@ -106,7 +107,7 @@ async def test_losing_leadership_between_two_lapses_ends_neither_the_check_nor_t
         async def propose(self, commands: Sequence[Command], **_: float) -> list[Any]:
             reign["leader"] = "b"
             with pytest.raises(errors.NotLeader):
-                await leases.heartbeat("ams", "ams-1")
+                await leases.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
             return [{} for _ in commands]
 
     class Reads:
@@ -114,7 +115,7 @@ async def test_losing_leadership_between_two_lapses_ends_neither_the_check_nor_t
         freshness = staticmethod(lambda: reign)
 
     for zone in ("ams", "fra"):
-        await keeper(cluster, clock).heartbeat(zone, f"{zone}-1")
+        await keeper(cluster, clock).heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL)
     leases = LeaseKeeper(LosesTheLead(), Reads(), peer_name="a", lease_s=10.0, clock=clock)
     assert await leases.check() == []
     clock.now += 10.1

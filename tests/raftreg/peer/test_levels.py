@@ -328,7 +328,7 @@ async def digests(cluster: Registry) -> set[str]:
 async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_path: Path) -> None:
     """Voters of this release, then of the next one: held back by one that is away, then raised with a migration in many
     steps. The digests agree, also after a restart."""
-    async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
+    async with registry(tmp_path, "abc", level=1) as cluster, cluster.client() as client:
         for number in range(IMAGES):
             await client.create_image(attributes={"name": f"image {number}"})
         assert await client.raise_level() == 1, "no peer supports more"
@@ -373,7 +373,7 @@ async def _all_linked(leader: Any) -> bool:
 @pytest.mark.slow
 async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_path: Path) -> None:
     with next_release():
-        async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
+        async with registry(tmp_path, "abc", level=1) as cluster, cluster.client() as client:
             for number in range(IMAGES):
                 await client.create_image(attributes={"name": f"image {number}"})
             leader = cluster.peers[await cluster.leader()]
@@ -397,7 +397,11 @@ async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_
 
 async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tmp_path: Path) -> None:
     with next_release():
-        async with registry(tmp_path, "a") as cluster, cluster.client("ams-1") as gateway, cluster.client() as client:
+        async with (
+            registry(tmp_path, "a", level=1) as cluster,
+            cluster.client("ams-1") as gateway,
+            cluster.client() as client,
+        ):
             await gateway.register_zone("ams")
             await gateway.register_gateway("ams", "ams-1", "https://ams-1")
             assert (await gateway.heartbeat("ams", "ams-1"))["level"] == 1
@@ -420,7 +424,7 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
 async def test_a_gateway_that_was_not_upgraded_keeps_its_writes_and_reports_why(tmp_path: Path) -> None:
     """It came too late to hold the level back; upgraded, it drains what it had acknowledged meanwhile."""
     with next_release():
-        async with registry(tmp_path, "a") as cluster, cluster.client() as client:
+        async with registry(tmp_path, "a", level=1) as cluster, cluster.client() as client:
             async with running(tmp_path / "zone", registry=cluster) as zone:
                 await zone.create(name="before")
                 await zone.drained()

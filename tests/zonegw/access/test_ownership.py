@@ -24,11 +24,12 @@ OWN_STATUS = "PUT /v2/images/{id}/members/{member}"
 async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
     file = tmp_path / "policy.json"
     file.write_text(json.dumps({action: "" for action in DEFAULTS if action != "context_is_admin"}))
-    async with registry(tmp_path) as cluster, cluster.client() as client:
-        await client.raise_level()
-        async with running(tmp_path / "fra", registry=cluster, more=f'[policy]\nfile = "{file}"\n') as zone:
-            await zone.drained()
-            yield zone
+    async with (
+        registry(tmp_path) as cluster,
+        running(tmp_path / "fra", registry=cluster, more=f'[policy]\nfile = "{file}"\n') as zone,
+    ):
+        await zone.drained()
+        yield zone
 
 
 @pytest.mark.parametrize("visibility", ["public", "community", "shared"])

@@ -74,7 +74,6 @@ async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
 async def test_a_follower_of_a_group_lists_and_retries_parked_writes(
     tmp_path: Path, cluster: Registry, client: Client
 ) -> None:
-    await client.raise_level()
     image = await taken(cluster, tmp_path / "fra" / "a")
     async with group(tmp_path / "fra", "ab", registry=cluster) as gateways:
         leader = await gateways.leader()

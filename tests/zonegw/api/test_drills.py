@@ -6,6 +6,7 @@ import pytest
 
 from tests.harness.gateway import running, until
 from tests.harness.group import group
+from tests.harness.registry import from_level_1
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import back_up, live_zones
 
@@ -21,6 +22,7 @@ async def drill_of(client):
     return (await client.server("web"))[0]["drill"]
 
 
+@from_level_1
 async def test_only_an_administrator_records_a_drill_and_in_any_zone(fra, client):
     await live_zones(client, "ams")
     backup = await back_up(client, "web", "ams")
@@ -41,7 +43,6 @@ async def test_only_an_administrator_records_a_drill_and_in_any_zone(fra, client
 
 
 async def test_each_gateway_of_a_group_records_a_drill(tmp_path, cluster, client):
-    await client.raise_level()
     async with group(tmp_path / "fra", "ab", registry=cluster) as gateways:
         await live_zones(client, "ams")
         backup = await back_up(client, "web", "ams")
@@ -60,7 +61,6 @@ async def test_without_the_registry_no_drill_counts_as_recorded(tmp_path):
 async def test_a_restored_registry_has_the_names_and_drills_of_its_backup(tmp_path):
     async with restorable(tmp_path) as site:
         async with site.cluster.client() as client:
-            await client.raise_level()
             await live_zones(client, "ams")
             await client.record_drill("ams", await back_up(client, "web", "ams", server_name="shop"), "no output")
             drill = await drill_of(client)

@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness.gateway import running
 from tests.harness.group import group
-from tests.harness.registry import until
+from tests.harness.registry import from_level_1, until
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
 from tests.zonegw.copies.test_last_copies import site  # noqa: F401
@@ -96,6 +96,7 @@ async def test_what_was_forgotten_returns_with_a_new_report_and_not_with_a_resta
     await reported(site.client, 3, has_run=True)
 
 
+@from_level_1
 async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pruned_once_sent(
     fra, client, monkeypatch
 ):
@@ -123,7 +124,6 @@ async def test_the_registry_gets_the_catalogues_id_of_a_project(site):  # noqa: 
 
 
 async def test_each_gateway_of_a_group_records_and_lists_findings(tmp_path, cluster, client):
-    await client.raise_level()
     async with group(tmp_path / "fra", "ab", registry=cluster) as gateways:
         await gateways.leader()
         for name, other in ("ab", "ba"):
@@ -135,7 +135,6 @@ async def test_each_gateway_of_a_group_records_and_lists_findings(tmp_path, clus
 async def test_a_restored_registry_gets_all_findings_again(tmp_path):
     async with restorable(tmp_path) as registry, running(tmp_path / "fra", registry=registry.cluster) as zone:
         async with registry.cluster.client() as client:
-            await client.raise_level()
             await zone.drained()
             backup = await registry.save()
             for half in "ab":

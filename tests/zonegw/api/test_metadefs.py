@@ -44,8 +44,7 @@ PINNED = f"{NAMESPACES}/{PINNING['namespace']}"
 
 @pytest.fixture
 async def registry(tmp_path: Path) -> AsyncIterator[Registry]:
-    async with a_registry(tmp_path) as cluster, cluster.client() as client:
-        await client.raise_level()
+    async with a_registry(tmp_path) as cluster:
         yield cluster
 
 
@@ -270,7 +269,7 @@ async def test_a_registry_of_an_older_release_has_no_definitions(
 
 
 async def test_before_the_feature_level_is_raised_a_write_is_refused_with_what_to_do(tmp_path: Path) -> None:
-    async with a_registry(tmp_path) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
+    async with a_registry(tmp_path, level=1) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
         await fra.drained()
         async with fra.ask("POST", NAMESPACES, json=PINNING, user="root") as answer:
             assert answer.status == 409

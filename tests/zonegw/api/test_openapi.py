@@ -225,8 +225,6 @@ async def described_api(tmp_path: Path) -> AsyncIterator[DescribedApi]:
     """A gateway with a registry behind it."""
     async with registry(tmp_path) as cluster, running(tmp_path / "zone", registry=cluster) as zone:
         await zone.drained()
-        async with cluster.client() as client:
-            await client.raise_level()
         yield DescribedApi(zone)
 
 

@@ -56,8 +56,6 @@ async def test_any_name_that_can_be_stored_works_in_a_path(tmp_path):
     chance, parts = random.Random(1), [*string.punctuation, " ", "\n", "ä", "😀", "%2F", "%25", "/../", "//"]
     names = ["".join(chance.sample(parts, count)) for count in (len(parts), 1, 1, 2, 2, 3, 5, 8)]
     async with a_registry(tmp_path) as registry, running(tmp_path / "fra", registry=registry) as zone:
-        async with registry.client() as client:
-            await client.raise_level()
         await zone.drained()
         image = await zone.create()
 

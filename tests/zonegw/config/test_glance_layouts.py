@@ -170,7 +170,7 @@ def use(ask):
 
 @pytest.mark.needs("glance")
 @pytest.mark.timeout(400)
-async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(tmp_path, cluster, client):
+async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(tmp_path, cluster):
     roles = {"root": "admin", "owner": "_member_", "guest": "_member_", "stranger": "_member_"}
     (protections := tmp_path / "protections").write_text(
         "[DEFAULT]\nread = @\nupdate = @\ndelete = @\n[^x_]\ncreate = admin\n[.*]\ncreate = _member_\n"
@@ -186,7 +186,6 @@ async def test_with_the_earlier_defaults_users_can_do_what_they_could_in_glance(
 
     theirs, carried = await asyncio.to_thread(use_glance)
     written_out(carried, tmp_path / "fra")
-    await client.raise_level()
     more = to_toml({name: carried.values[name] for name in ("policy", "property_protections")})
     async with running(tmp_path / "fra", registry=cluster, more=more) as zone:
         file = zone.gateway.config.auth.tokens_file

@@ -122,8 +122,7 @@ async def test_prefetch_fills_the_store_that_it_names(tmp_path, cluster, fra):
         assert not ams.gateway.machine.blobs.cached.all()
 
 
-async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tmp_path, cluster, client, fra):
-    await client.raise_level()
+async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tmp_path, cluster, fra):
     image = await fra.create_active(NOISE)
     await fra.drained()
     async with group(tmp_path / "ams", registry=cluster, zone="ams") as zone:
@@ -148,7 +147,6 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
 
 
 async def test_a_delete_withdraws_no_copy_that_a_rule_has_made(client, fra, ams):
-    await client.raise_level()
     await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})
     image = await fra.create_active(b"data", image_type="backup")
     await fra.seen(image, stores={"fra", "ams"})

@@ -91,7 +91,6 @@ class Site:
 @pytest.fixture
 async def site(tmp_path, cluster, client):
     site = Site(tmp_path, cluster, client)
-    await client.raise_level()
     async with contextlib.AsyncExitStack() as stack:
         for zone, link in site.links.items():
             await link.enable()

@@ -25,12 +25,6 @@ def limits():
     return PROMPT
 
 
-@pytest.fixture
-async def client(client):
-    await client.raise_level()
-    return client
-
-
 def disk(day, size=20_000):
     return random.Random(day).randbytes(size)
 
@@ -205,7 +199,6 @@ async def test_a_third_zone_reads_past_a_silent_one_and_takes_its_place_when_it_
         running(tmp_path / "lon", registry=cluster, zone="lon", **PROMPT) as lon,
     ):
         await asyncio.gather(ams.drained(), lon.drained())
-        await client.raise_level()
         await client.set_rule("backups", {"copies": 2})
         async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
             images = [await backup(fra, day) for day in range(2)]

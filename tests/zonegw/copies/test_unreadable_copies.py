@@ -57,7 +57,6 @@ def in_s3(s3):
 @pytest.fixture
 async def ams_with(tmp_path, cluster, client, fra):
     """Starts zone ams with these stores."""
-    await client.raise_level()
     await client.register_zone("ams")
     await client.set_rule("backups", BACKUPS)
 
@@ -318,7 +317,6 @@ async def test_a_last_copy_that_is_lost_in_the_trash_does_not_count_until_it_is_
 
 
 async def test_a_group_reports_a_store_only_while_no_gateway_can_read_it(tmp_path, cluster, client, fra):
-    await client.raise_level()
     async with group(tmp_path / "ams", "abC", registry=cluster, zone="ams", **QUICK) as ams:
         await until(lambda: ams.gateway("a").status.state == "online", "the zone's registration")
         await client.set_rule("backups", BACKUPS)

@@ -18,6 +18,7 @@ from tests.harness.restoring import PROMPT, in_epoch, restorable, zone_of
 from tests.zonegw.data.test_store_names import TO_AMS
 from tests.zonegw.imports.test_imports import files, imported, method, no_bytes
 from tests.zonegw.sync.test_drainer import LossyLink, hold, lose
+from zonegw.blobs.evidence import OFFERS_LEVEL
 from zonegw.database.store import unpack
 from zonegw.records import OperationResult, SessionOperation
 from zonegw.stores.interface import DEFAULT_STORE
@@ -184,7 +185,10 @@ async def test_a_copy_removed_while_the_zone_was_down_is_deleted_after_a_resync_
 @pytest.mark.slow
 async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again(tmp_path: Path) -> None:
     """The registry is restored from a backup without these images, and their writes are no longer retained."""
-    async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, queue_retain_h=1e-9) as fra:
+    async with (
+        restorable(tmp_path, level=OFFERS_LEVEL - 1) as registry,
+        zone_of(registry, tmp_path, queue_retain_h=1e-9) as fra,
+    ):
         file = await registry.save()
         image = await fra.create_active(b"bytes", name="n")
         await fra.drained()

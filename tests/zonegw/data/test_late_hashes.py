@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 
 from tests.harness.gateway import FORMATS, running, until
+from tests.harness.registry import from_level_1
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update
 from tests.zonegw.blobs.test_adopted_data import adopted
 from zonegw.blobs import keys
@@ -46,6 +47,7 @@ async def borrowed(zone, client, **known):
 
 
 @pytest.mark.slow
+@from_level_1
 async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_missing_ones(fra, ams, client):
     kinds = [{}, {"checksum": MD5}, {"os_hash_algo": "sha256", "os_hash_value": SHA256}]
     images = [await borrowed(fra, client, **known) for known in kinds]
@@ -69,7 +71,6 @@ async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_mi
 
 @pytest.mark.slow
 async def test_a_zone_that_starts_cut_off_adds_them_and_parks_none_of_a_deleted_image(tmp_path, cluster, client):
-    await client.raise_level()
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained()
         await zone.seen((await adopted(zone, False))[0], **ALL)

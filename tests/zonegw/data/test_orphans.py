@@ -18,6 +18,7 @@ from tests.harness.restoring import in_epoch, restorable, zone_of
 from tests.zonegw.blobs.test_cache import operator
 from tests.zonegw.imports.test_imports import files, stage
 from tests.zonegw.sync.test_drainer import HeldLink, hold
+from zonegw.blobs.evidence import OFFERS_LEVEL
 from zonegw.stores.interface import mint_key
 
 DAY_S = 24 * 3600
@@ -114,7 +115,10 @@ async def test_there_are_no_orphans_before_the_first_bootstrap(
 async def test_the_data_of_an_image_unknown_to_the_registry_are_no_orphans_and_can_be_purged(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, queue_retain_h=1e-9, **EVERYTHING) as fra:
+    async with (
+        restorable(tmp_path, level=OFFERS_LEVEL - 1) as registry,
+        zone_of(registry, tmp_path, queue_retain_h=1e-9, **EVERYTHING) as fra,
+    ):
         file = await registry.save()
         image = await fra.create_active(b"bytes", name="n")
         await fra.drained()

@@ -10,7 +10,6 @@ from tests.zonegw.test_zones_that_end import PROMPT
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["image_type", "instance_uuid"])
 async def test_a_backup_that_has_lost_a_property_is_still_rotated(tmp_path, cluster, client, name):
-    await client.raise_level()
     options = {"registry": cluster, **PROMPT}
     async with running(tmp_path / "fra", **options) as fra, running(tmp_path / "ams", zone="ams", **options) as ams:
         await ams.drained()

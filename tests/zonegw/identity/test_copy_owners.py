@@ -58,7 +58,6 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
     user, role = server.ask("GET", "users?name=zonegw")["users"][0], server.ask("GET", "roles?name=reader")["roles"][0]
 
     ams_with = partial(with_keystone, server, tmp_path, cluster)
-    await client.raise_level()
     async with ams_with("zonegw") as ams:
         await ams.drained()
         await client.set_rule("backups", BACKUPS)
@@ -104,7 +103,6 @@ async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_w
         return await fra.create_active(b"disk", user="root", owner=owner, image_type="backup", instance_uuid=name)
 
     enable(False)
-    await client.raise_level()
     async with ams_with() as ams:
         await ams.drained()
         await client.set_rule("backups", BACKUPS)

@@ -28,13 +28,6 @@ AWKWARD = [
 ]
 
 
-@pytest.fixture
-async def cluster(cluster):
-    async with cluster.client() as client:
-        await client.raise_level()
-    return cluster
-
-
 async def raftreg(cluster, *words):
     return await asyncio.to_thread(main, [*words, "--config", str(cluster.directory)])
 

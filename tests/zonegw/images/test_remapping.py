@@ -26,7 +26,6 @@ def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def registry(client: Client) -> Client:
-    await client.raise_level()
     await client.register_zone("ams")
     return client
 

@@ -8,6 +8,7 @@ import pytest
 from raftreg.client.client import Client
 from raftreg.state import commands
 from raftreg.state.image_rules import WIDE as WIDE_RULES
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
 from tests.zonegw.images.test_agreement import valid_for_the_registry
 from tests.zonegw.images.test_hidden_properties import rules
@@ -56,8 +57,12 @@ def test_a_limit_above_that_of_the_registry_counts_as_that_of_the_registry(tmp_p
     assert getattr(settings(tmp_path, **limits).limits, name) == most[name.rpartition("_")[2]]
 
 
-async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone) -> None:
-    image = await fra.create(large="v" * 65_000, **FORMATS)
+@pytest.mark.parametrize(
+    ("initial_level", "properties"), [(1, [65_000]), (FEATURE_LEVEL, [65_400] * 4)], ids=["level-1", "current"]
+)
+async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone, properties: list[int]) -> None:
+    large = {f"p{number}": "v" * length for number, length in enumerate(properties)}
+    image = await fra.create(**large, **FORMATS)
     statuses = [await fra.status("PUT", f"{image['self']}/tags/{letter * 200}") for letter in "abcd"]
     assert statuses == [204, 204, 413, 413]
     await fra.upload(image, b"data")

@@ -97,7 +97,7 @@ def by_subject(messages):
     return found
 
 
-async def test_a_listener_gets_the_same_events_and_fields_as_from_glance(tmp_path, rabbit, cluster, client):
+async def test_a_listener_gets_the_same_events_and_fields_as_from_glance(tmp_path, rabbit, cluster):
     def use_glance():
         settings = {"oslo_messaging_notifications": {"driver": "messagingv2", "transport_url": rabbit.url()}}
         with glance.glance(tmp_path, stores={"fra": ("file", {})}, settings=settings) as server:
@@ -107,7 +107,6 @@ async def test_a_listener_gets_the_same_events_and_fields_as_from_glance(tmp_pat
         heard = {(one["event"], one["priority"]) for one in rabbit.heard(publisher)}
         return heard >= {("metadef_namespace.delete", "info"), ("image.upload", "error")}
 
-    await client.raise_level()
     await asyncio.to_thread(use_glance)
     # Glance has made an exchange and queues that are not durable.
     more = table(tmp_path, rabbit.url(), 'publisher_id = "fra"\ndurable = true')

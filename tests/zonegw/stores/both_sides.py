@@ -109,8 +109,6 @@ def sides(directory, server, monkeypatch, stores=None, **options):
 
     async def start():
         cluster = await stack.enter_async_context(registry(directory))
-        async with cluster.client() as client:
-            await client.raise_level()
         more = files_of(server) if stores is None else stores
         zone = await stack.enter_async_context(running(directory, registry=cluster, more=more, **options))
         await zone.drained()

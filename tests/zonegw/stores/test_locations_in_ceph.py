@@ -78,8 +78,7 @@ async def test_that_of_a_shared_image_is_shown_for_clones(images, policy, knowin
         assert await shown_to() == []
 
 
-async def test_any_gateway_of_a_group_takes_a_snapshot_and_the_leader_hashes_it(ceph, cluster, client, tmp_path):
-    await client.raise_level()
+async def test_any_gateway_of_a_group_takes_a_snapshot_and_the_leader_hashes_it(ceph, cluster, tmp_path):
     async with group(tmp_path, "ab", registry=cluster, more=to_toml({"stores": [ceph.store()]})) as gateways:
         role = gateways.gateway(leader := await gateways.leader()).roles.current
         await until(lambda: role.db.feed_state.is_current, "the catalogue")

@@ -111,14 +111,6 @@ def command(directory, *arguments, status=0):
     return report
 
 
-@contextlib.asynccontextmanager
-async def newest_registry(directory):
-    async with registry(directory) as cluster:
-        async with cluster.client() as client:
-            await client.raise_level()
-        yield cluster
-
-
 def seen(ask, uuid):
     """An image, its members and its data, without the documented differences."""
     image = ask("GET", f"images/{uuid}")
@@ -353,7 +345,7 @@ async def test_two_regions_are_taken_over_and_one_goes_back_and_comes_again(site
         f'[auth.keystone]\nurl = "{site.users.auth_url}"\nuser = "admin"\nproject = "admin"\nwait_max_s = 60\n'
         f'password_file = "{site.users.password_file}"\n'
     )
-    async with newest_registry(tmp_path) as cluster:
+    async with registry(tmp_path) as cluster:
         options = {"registry": cluster, "methods": ("tokens", "keystone"), "store_probe_max_s": 60}
         async with (
             running(tmp_path / "ams", zone="ams", more=auth + stores_of(site.ams, tmp_path / "ams"), **options) as ams,
@@ -409,7 +401,7 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
 ):
     run, more = partial(asyncio.to_thread, command, tmp_path), f'[auth.projects]\n"{site.owner}" = "global"\n'
     async with (
-        newest_registry(tmp_path) as cluster,
+        registry(tmp_path) as cluster,
         running(tmp_path, registry=cluster, more=more + stores_of(site.lon, tmp_path)) as zone,
         older(site.lon) as proxy,
     ):
@@ -454,7 +446,7 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
 async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(site, tmp_path):
     run = partial(asyncio.to_thread, command, tmp_path / "b")
     async with (
-        newest_registry(tmp_path) as cluster,
+        registry(tmp_path) as cluster,
         group(tmp_path, "ab", registry=cluster) as zone,
         older(site.lon) as proxy,
     ):
@@ -491,7 +483,7 @@ def test_the_role_admin_is_not_enough_if_glances_policy_asks_for_more(site, tmp_
 
 async def test_copies_are_orphans_once_their_images_are_imported_in_place(site, tmp_path):
     run = partial(asyncio.to_thread, command, tmp_path)
-    async with newest_registry(tmp_path) as cluster:
+    async with registry(tmp_path) as cluster:
         for more, kind in (("", "copied"), (stores_of(site.lon, tmp_path), "in_place")):
             async with running(tmp_path, registry=cluster, more=more) as zone:
                 await zone.drained()

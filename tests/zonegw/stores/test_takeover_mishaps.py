@@ -39,21 +39,18 @@ async def test_a_delete_does_not_fail_a_pass_and_mistakes_change_nothing(server,
     brief, *_ = [server.add(b"data", visibility=one) for one in ("private", "private", "public")]
     stores = f'[[stores]]\nname = "file"\ntype = "filesystem"\ndirectory = "{server.files}"\n'
     ams = ("--os-cloud", "ams")
-    async with registry(tmp_path) as cluster:
-        async with cluster.client() as client:
-            await client.raise_level()
-        async with running(tmp_path, registry=cluster, more=stores) as zone:
-            await zone.drained()
-            assert "was not imported" in await run(1, "finish", *ams)
-            monkeypatch.setattr(FilesystemStore, "size", size_before_a_delete)
-            assert "images: 2 created; bytes: 8 in place" in await run(0, "import", *ams)
-            assert "would hide images" in await run(1, "import", "--os-cloud", "tenant")
-            assert "no cloud is chosen" in await run(2, "import")
-            assert "check the endpoint" in await run(1, "import", *ams, "--endpoint", f"{server.url}/image")
-            with monkeypatch.context() as patch:
-                patch.setenv("OS_CACERT", str(tmp_path / "mistyped.pem"))
-                assert "mistyped.pem does not exist" in await run(2, "import", *ams)
-            assert "still directs clients to Glance" in await run(1, "finish", *ams)
-            finish = ("finish", *ams, "--endpoint", server.url, "--waive", "freeze")
-            assert "images: 2 finished" in await run(0, *finish)
-            assert "nothing to finish" in await run(0, *finish)
+    async with registry(tmp_path) as cluster, running(tmp_path, registry=cluster, more=stores) as zone:
+        await zone.drained()
+        assert "was not imported" in await run(1, "finish", *ams)
+        monkeypatch.setattr(FilesystemStore, "size", size_before_a_delete)
+        assert "images: 2 created; bytes: 8 in place" in await run(0, "import", *ams)
+        assert "would hide images" in await run(1, "import", "--os-cloud", "tenant")
+        assert "no cloud is chosen" in await run(2, "import")
+        assert "check the endpoint" in await run(1, "import", *ams, "--endpoint", f"{server.url}/image")
+        with monkeypatch.context() as patch:
+            patch.setenv("OS_CACERT", str(tmp_path / "mistyped.pem"))
+            assert "mistyped.pem does not exist" in await run(2, "import", *ams)
+        assert "still directs clients to Glance" in await run(1, "finish", *ams)
+        finish = ("finish", *ams, "--endpoint", server.url, "--waive", "freeze")
+        assert "images: 2 finished" in await run(0, *finish)
+        assert "nothing to finish" in await run(0, *finish)

@@ -63,7 +63,6 @@ async def test_writes_apply_once_and_in_order_whatever_happens_to_their_batches(
         for uuid in uuids[:10]:
             await zone.gateway.images.delete(ALICE, uuid)
         writes = queued(zone)
-    await client.raise_level()
     taken, malformed = chance.sample(uuids[20:], 2)
     await client.create_image(uuid=taken, attributes={})
 
@@ -99,13 +98,12 @@ async def test_writes_apply_once_and_in_order_whatever_happens_to_their_batches(
 
 @pytest.mark.slow
 async def test_a_batch_waits_for_the_one_that_it_overtook_and_the_results_of_both_are_kept(
-    cluster, client, tmp_path, monkeypatch
+    cluster, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("raftreg.api.batch_order.WAIT_MAX_S", 60)
     async with running(tmp_path / "fra") as zone:
         await create(zone, 450)
         writes = queued(zone)
-    await client.raise_level()
     third, windows = asyncio.Event(), []
 
     def window(session):

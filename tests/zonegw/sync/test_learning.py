@@ -10,6 +10,7 @@ from raftreg.api import bulk
 from raftreg.offline import recovery
 from tests.harness.gateway import running, until
 from tests.harness.group import group
+from tests.harness.registry import from_level_1
 from zonegw.database import learnt
 from zonegw.sync import learning
 
@@ -40,7 +41,6 @@ def here(key):
 
 
 async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that_use_it(cluster, client, tmp_path):
-    await client.raise_level()
     await client.register_zone("fra")
     await register(client, "public", "x", "public")
     await register(client, "community", "x", "community")
@@ -95,7 +95,6 @@ async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that
 
 
 async def test_an_administrators_list_of_an_owner_without_images_teaches_the_zone_nothing(cluster, client, tmp_path):
-    await client.raise_level()
     async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
         await zone.drained()
         assert await zone.names("?owner=dmeo", user="root") == []
@@ -105,7 +104,6 @@ async def test_an_administrators_list_of_an_owner_without_images_teaches_the_zon
 
 
 async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cluster, client, tmp_path):
-    await client.raise_level()
     public, private = await register(client, "public", "x", "public"), await register(client, "of bob", "other")
     await register(client, "of alice", "demo")
     await register(client, "elsewhere", "x")
@@ -133,6 +131,7 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
         assert await zone.data(backup, user="bob") == b"bytes"
 
 
+@from_level_1
 async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cluster, client, tmp_path, monkeypatch):
     await register(client, "elsewhere", "x")
     async with running(tmp_path / "fra", registry=cluster, learns=True, heartbeat_interval_s=0.1) as zone:
@@ -152,7 +151,6 @@ async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cl
 
 
 async def test_hundreds_of_projects_are_learnt_at_once_while_their_images_change(cluster, client, tmp_path):
-    await client.raise_level()
     chance, projects = random.Random(1), [f"p{n}" for n in range(300)]
     owners = [*projects[:5], "x", "y"]
     images = [await register(client, f"{n}", chance.choice(owners)) for n in range(40)]
@@ -170,7 +168,6 @@ async def test_hundreds_of_projects_are_learnt_at_once_while_their_images_change
 
 
 async def test_any_gateway_of_a_group_learns_for_all(cluster, client, tmp_path):
-    await client.raise_level()
     await register(client, "of alice", "demo")
     await register(client, "of bob", "other")
     third = await register(client, "third", "x")

@@ -197,6 +197,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("initial_level", [6])  # from level 7 on, these writes share a request
 async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_the_session_was_lost(
     fra: Zone, client: Client
 ) -> None:

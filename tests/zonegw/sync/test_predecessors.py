@@ -7,9 +7,9 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
-from tests.harness.gateway import running, until
+from tests.harness.gateway import FORMATS, running, until
 from tests.harness.registry import registry
-from tests.harness.restoring import files, in_epoch, parked, restorable, zone_of
+from tests.harness.restoring import PROMPT, files, in_epoch, parked, restorable, zone_of
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
 from zonegw.errors import Forbidden, NotFound
@@ -42,7 +42,7 @@ def record_batches(monkeypatch, loses=lambda: False):
 async def test_the_requests_of_nova_share_a_round_trip_from_level_7_on(tmp_path, monkeypatch, level, requests):
     async with running(tmp_path / "fra") as zone:
         for _ in range(5):
-            image = await zone.create()
+            image = await zone.create(**FORMATS)
             await zone.rename(image, "backup")
             await zone.upload(image, b"data")
     batches = record_batches(monkeypatch)
@@ -111,17 +111,17 @@ async def test_conflicts_and_lost_responses_end_as_if_each_write_had_waited(tmp_
 
 async def test_data_are_freed_if_the_response_to_their_upload_and_delete_is_lost(cluster, tmp_path, monkeypatch):
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        image = await zone.create()
+        image = await zone.create(**FORMATS)
         await zone.drained()
     async with running(tmp_path / "fra") as zone:
         await zone.upload(image, b"data")
         assert await zone.status("DELETE", image["self"]) == 204
-        assert files(zone)
+        assert files([zone])
     batches = record_batches(monkeypatch, lambda: len(batches) == 1)
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
         await zone.drained()
         assert [len(batch) for batch in batches] == [2, 2]
-        await until(lambda: not files(zone), "the removal of the data")
+        await until(lambda: not files([zone]), "the removal of the data")
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
@@ -150,7 +150,7 @@ async def test_a_restore_between_a_write_and_its_predecessor_changes_nothing(tmp
 
         with monkeypatch.context() as patch:
             patch.setattr(Client, "session_operations", send)
-            async with zone_of(restored, tmp_path, session_window=1) as zone:
+            async with running(tmp_path / "fra", registry=restored.cluster, session_window=1, **PROMPT) as zone:
                 await (until(zone.parked, "the refusal") if is_refused else zone.drained())
                 await restored.stop(zone)
         await restored.start_from(backups[0])

@@ -159,8 +159,8 @@ async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_i
     await fra.drained()
     bootstrap, has_caught_up = fra.gateway.uplink.bootstrap, asyncio.Event()
 
-    async def lagging() -> AsyncIterator[BootstrapChunk]:
-        async for chunk in bootstrap():
+    async def lagging(*arguments, **options) -> AsyncIterator[BootstrapChunk]:
+        async for chunk in bootstrap(*arguments, **options):
             if has_caught_up.is_set() or chunk["start"][0] == 1:
                 yield chunk
             else:

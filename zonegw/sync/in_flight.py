@@ -1,6 +1,7 @@
 """The batches that are on their way to the registry. Their answers are taken in order.
 
-Batches share the link. So after several have failed, one goes alone: on a link that is up only briefly, it may get through.
+Batches share the link. So after several have failed, one goes alone: on a link that is up only briefly, it may get
+through.
 """
 
 import asyncio

@@ -26,7 +26,7 @@ from ops.measure.driver import drive
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 from zonegw.config.limits import WIDE_METADATA_MAX_BYTES
-from zonegw.images.sizes import text_bytes
+from zonegw.images.attributes import metadata_bytes
 
 _LOGS = RUN_DIR / "soak" / "links"
 # Zones mostly wait for their links, so two cores carry several clusters.
@@ -36,6 +36,8 @@ _BUFFER_MIN_MS = 100
 _BUFFER_MAX_MS = 2000
 # Each stays below `limits.property_value_max_bytes`.
 _LARGE_PROPERTIES = 8
+# In msgpack, such a string has a length field that an empty string lacks.
+_LENGTH_BYTES = 2
 
 
 @dataclass(frozen=True)
@@ -78,6 +80,7 @@ async def run(count: int = 20, *, only: Sequence[str] = ()) -> Outcome:
             catch_up = await _catch_up(case, seed)
         except Exception as error:
             outcome.problems.append(f"{case.name} was not completed: {error!r}")
+            print(outcome.problems[-1], flush=True)
         else:
             catch_ups.append(catch_up)
             print(f"{case.profile}: {describe(catch_up)}", flush=True)
@@ -113,7 +116,7 @@ async def _catch_up(case: Case, seed: int) -> CatchUp:
     extra_bytes = 0
     if case.has_largest_image:
         middle = len(backups) // 2
-        backups[middle] = _with_largest_metadata(backups[middle], chance)
+        backups[middle] = with_largest_metadata(backups[middle], chance)
         extra_bytes = WIDE_METADATA_MAX_BYTES
     async with peers.running(
         gateways={f"{case.name}-1": case.name}, wan={case.name: FAST}, wan_seed=seed, keep_logs_in=_LOGS / case.name
@@ -125,10 +128,11 @@ async def _catch_up(case: Case, seed: int) -> CatchUp:
         return await backlog.drain(zone, backups, extra_bytes=extra_bytes, outages=case.outages)
 
 
-def _with_largest_metadata(backup: NovaBackup, chance: random.Random) -> NovaBackup:
+def with_largest_metadata(backup: NovaBackup, chance: random.Random) -> NovaBackup:
     """Add properties of random characters, which hardly compress, up to the last byte that a gateway accepts."""
     names = [f"large_{number}" for number in range(_LARGE_PROPERTIES)]
-    free_bytes = WIDE_METADATA_MAX_BYTES - text_bytes([*names, *backup.properties, *backup.properties.values()])
+    used_bytes = metadata_bytes(backup.attributes["name"], backup.properties | dict.fromkeys(names, ""), [])
+    free_bytes = WIDE_METADATA_MAX_BYTES - used_bytes - _LARGE_PROPERTIES * _LENGTH_BYTES
     filler = base64.b85encode(chance.randbytes(free_bytes)).decode()[:free_bytes]
     large = {name: filler[number::_LARGE_PROPERTIES] for number, name in enumerate(names)}
     return replace(backup, first_properties={**backup.first_properties, **large})

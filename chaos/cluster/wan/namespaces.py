@@ -48,7 +48,11 @@ class Namespace:
 
 @contextlib.contextmanager
 def private_network() -> Iterator[None]:
-    """Run the block in a new namespace. Enter it before any worker thread starts: older threads stay outside."""
+    """Run the block outside the host's network. Enter it before worker threads start: older ones don't follow."""
+    if is_private():
+        # A test must stay in the namespace of the process from which its servers are forked.
+        yield
+        return
     with contextlib.closing(Namespace()) as namespace, namespace.entered():
         yield
 

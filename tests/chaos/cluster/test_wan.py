@@ -79,7 +79,7 @@ def test_a_link_refuses_to_change_the_network_of_the_host(monkeypatch):
 
 @pytest.mark.needs("wan")
 def test_a_closed_link_leaves_no_device():
-    with namespaces.private_network():
+    with contextlib.closing(namespaces.Namespace()) as core, core.entered():
         before = socket.if_nameindex()
         WanLink(FAST).close()
         assert wait_until(lambda: socket.if_nameindex() == before, 60)

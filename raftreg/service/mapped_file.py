@@ -11,6 +11,16 @@ from pathlib import Path
 import lmdb
 
 _STEP_BYTES = 1 << 16
+# How much the owner may add to the file between a reader's open and its transaction.
+_GROWTH_MAX_BYTES = 256 << 20
+
+
+def reader_map_bytes(directory: Path) -> int:
+    """Return the map size for a reader beside the owner. LMDB begins no transaction once the file outgrows the map."""
+    try:
+        return (directory / "data.mdb").stat().st_size + _GROWTH_MAX_BYTES
+    except OSError:  # opening it reports the cause
+        return _GROWTH_MAX_BYTES
 
 
 @contextmanager
@@ -18,7 +28,14 @@ def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]
     """An environment that its owner may have open too. Without a lock file it has not, and none is created: one that
     belongs to root would keep the owner from starting. Raises lmdb.Error."""
     has_lock = (directory / "lock.mdb").exists()
-    with lmdb.open(str(directory), readonly=True, create=False, lock=has_lock, max_dbs=databases_max) as environment:
+    with lmdb.open(
+        str(directory),
+        readonly=True,
+        create=False,
+        lock=has_lock,
+        max_dbs=databases_max,
+        map_size=reader_map_bytes(directory),
+    ) as environment:
         complete(environment, directory)
         yield environment
 

@@ -153,7 +153,13 @@ def read_identity(data_dir: Path) -> Identity:
         raise StoreError(f"{path} holds no registry store")
     check_content(path)
     try:
-        with lmdb.open(str(path), max_dbs=NAMED_DATABASES_MAX, readonly=True, create=False) as env:
+        with lmdb.open(
+            str(path),
+            max_dbs=NAMED_DATABASES_MAX,
+            readonly=True,
+            create=False,
+            map_size=mapped_file.reader_map_bytes(path),
+        ) as env:
             mapped_file.complete(env, path)
             meta = env.open_db(b"meta", create=False)
             with env.begin() as txn:

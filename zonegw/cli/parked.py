@@ -71,7 +71,9 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
     """Parked writes of a store, which a running gateway may have open too."""
     refuse_empty(directory)
     try:
-        environment = lmdb.open(str(directory), readonly=True, max_dbs=64)
+        environment = lmdb.open(
+            str(directory), readonly=True, max_dbs=64, map_size=mapped_file.reader_map_bytes(directory)
+        )
     except lmdb.Error as error:
         raise ConfigError(f"{directory} is not the store of a gateway: {error}") from error
     with environment:

@@ -23,7 +23,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.service.causes import cause_of
 from raftreg.storage.records import Position
 from raftreg.wan import compression, tcp
-from raftreg.wan.paths import STALL_MAX_S, STALL_ROUND_TRIPS
+from raftreg.wan.paths import stall_timeout_s
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +81,7 @@ class FrameProtocol(asyncio.Protocol):
 
     def stall_s(self) -> float:
         """How long this connection may be silent although it works, by TCP's round trip; 0 if that is unknown."""
-        return min(STALL_ROUND_TRIPS * self._round_trip_s(), STALL_MAX_S)
+        return stall_timeout_s(self._round_trip_s())
 
     def poll_progress(self, at: float) -> None:
         """Advance `heard_at` if packets arrive that wait for a lost one, or for the end of their TLS record."""

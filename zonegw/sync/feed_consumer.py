@@ -362,8 +362,8 @@ class FeedConsumer:
                 await self._check_epoch(start)
                 if await self._copied(start, chunk.get("total", 0)):
                     return await self._enter(start, set_aside)
-            if chunk["start"][0] != start[0]:
-                raise FeedGone(f"epoch {chunk['start'][0]} instead of {start[0]}")
+            if chunk["start"][0] != start[0] or chunk["start"] < start:
+                raise RegistryAway(f"the registry has gone from {start} to {chunk['start']} while its images were read")
             self._check_start(start)
             self._intake.images(chunk["images"], start[1])
             await self._store.durable()

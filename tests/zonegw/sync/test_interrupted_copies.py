@@ -12,7 +12,7 @@ IMAGES = 40
 
 
 @pytest.mark.parametrize("route", ["/bootstrap", "/copy"])
-async def test_a_zone_gets_each_image_once_over_a_link_that_never_carries_two_pages_in_a_row(
+async def test_a_zone_gets_each_image_once_over_a_link_that_breaks_during_large_pages(
     cluster, client, tmp_path, monkeypatch, route
 ):
     for _ in range(IMAGES):

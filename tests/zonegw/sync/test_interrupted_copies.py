@@ -6,6 +6,7 @@ from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from tests.harness.gateway import running
+from tests.harness.registry import until
 
 pytestmark = pytest.mark.slow
 IMAGES = 40
@@ -24,6 +25,7 @@ async def test_a_zone_gets_each_image_once_over_a_link_that_breaks_during_large_
 
     async def breaking(self, attempt, endpoint, timeout_s):
         if attempt.path.endswith(route):
+            await until(client.sessions)  # a copy that is older than the first handshake begins again
             query = dict(attempt.params)
             if int(query.get("limit") or attempt.headers[wire.HEADER_PAGE_ROWS]) > 16:
                 raise errors.Unreachable("the link broke during the page")

@@ -20,6 +20,7 @@ from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import imported, method, staged
 from tests.zonegw.stores.swift_server import ACCOUNT, READER, USER, Swift
 from tests.zonegw.stores.test_contract import pieces
+from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.database.local_store import LocalStore
 from zonegw.stores.connection import PROBE
 from zonegw.stores.interface import mint_key
@@ -58,7 +59,8 @@ class Place:
     async def names(self) -> list[str]:
         beside = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
         found = await self.server.names(self.container) + await self.server.names(beside)
-        return [name for name in found if not name.startswith(PROBE)]  # the check of the store may be under way
+        # Neither is image data. The check of the store may be under way.
+        return [name for name in found if name != IDENTITY_FILE and not name.startswith(PROBE)]
 
     async def empty(self) -> None:
         async with asyncio.timeout(20):

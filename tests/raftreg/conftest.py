@@ -27,6 +27,13 @@ async def cluster(tmp_path: Path, initial_level: int) -> AsyncIterator[Registry]
 
 
 @pytest.fixture
+async def plain(tmp_path: Path) -> AsyncIterator[Registry]:
+    """A peer without TLS, so that tests can intercept its connections."""
+    async with registry(tmp_path, api_tls=False) as cluster:
+        yield cluster
+
+
+@pytest.fixture
 async def http(cluster: Registry) -> AsyncIterator[Http]:
     async with cluster.http() as http:
         yield http

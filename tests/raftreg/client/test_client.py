@@ -28,13 +28,6 @@ def first_asks(client: Client, url: str) -> None:
     client.endpoints.preferred = next(endpoint for endpoint in client.endpoints if endpoint.url == url)
 
 
-@pytest.fixture
-async def plain(tmp_path: Path) -> AsyncIterator[Registry]:
-    """A peer without TLS, so that tests can intercept its connections."""
-    async with registry(tmp_path, api_tls=False) as cluster:
-        yield cluster
-
-
 @contextlib.asynccontextmanager
 async def server(serve: object) -> AsyncIterator[str]:
     """Start a TCP server; return its URL."""

@@ -177,7 +177,7 @@ async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeyp
             gateway.images.append_update(
                 txn, request, gateway.db.catalogue.get(txn, image["id"]), Changes({"name": "n"})
             )
-        assert len(gateway.sync.drainer._batches.pick(txn).writes) == 2
+        assert len(gateway.sync.drainer._batches.pick(txn, gateway.db.queue.session(txn), [], len(large)).writes) == 2
     await fra.drained()
     assert await fra.names() == ["n"] * 3
 

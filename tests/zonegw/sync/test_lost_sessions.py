@@ -197,11 +197,14 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("initial_level", [6])  # from level 7 on, these writes share a request
+@pytest.mark.parametrize("initial_level", [6, 7])
 async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_the_session_was_lost(
-    fra: Zone, client: Client
+    fra: Zone, client: Client, initial_level: int
 ) -> None:
-    """The first was acknowledged, the answer to the second was lost, and the others were never sent."""
+    """The first was acknowledged, the answer to the second was lost, and the others were never sent.
+
+    From level 7 on, they share the request of the second, and were applied too.
+    """
     image = await fra.create(name="old")
     await fra.drained()
     gate = hold(fra)
@@ -213,7 +216,8 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     await fence(client)
     fra.gateway.sync.drainer._link = fra.gateway.uplink
     await until(lambda: len(fra.parked()) == 3, "the others to be parked")
-    await fra.seen(image, name="first", min_ram=7)
+    applied = {"name": "first", "min_ram": 7} if initial_level == 6 else {"name": "third", "min_ram": 8}
+    await fra.seen(image, **applied)
     await until(lambda: fra.gateway.store.committed().count("overlay") == 0, "own versions to be forgotten")
     assert await retry_lost(fra) == {}
     registered = await client.get_image(image["id"])

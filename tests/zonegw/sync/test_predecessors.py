@@ -7,9 +7,11 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.protocol import wire
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.registry import registry
 from tests.harness.restoring import PROMPT, files, in_epoch, parked, restorable, zone_of
+from tests.zonegw.sync.test_drainer import fence
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
 from zonegw.errors import Forbidden, NotFound
@@ -159,3 +161,16 @@ async def test_a_restore_between_a_write_and_its_predecessor_changes_nothing(tmp
             shown = await zone.get(image["self"])
             outcome = shown["name"], shown["min_ram"], [code for _, _, code in parked(zone)]
             assert outcome == (("theirs", 0, ["conflict", "parked_behind"]) if is_refused else ("third", 0, []))
+
+
+@pytest.mark.parametrize(
+    ("initial_level", "follows", "code"),
+    [(7, [5], "predecessor_refused"), (7, [0], "invalid"), (7, [1] * 65, "invalid"), (6, [1], "invalid")],
+)
+async def test_a_write_with_unknown_or_invalid_predecessors_changes_nothing(client, follows, code):
+    image = await client.create_image(attributes={})
+    command = {"op": "delete_image", "image": {"uuid": image["uuid"]}, "follows": follows}
+    operation = {"sequence": 1, "previous_hash": wire.CHAIN_START, "payload": wire.pack(command)}
+    (result,) = await client.session_operations(await fence(client), [operation], gateway="fra-1")
+    assert result["ok"]["result"]["error"]["code"] == code
+    assert await client.get_image(image["uuid"]) == image

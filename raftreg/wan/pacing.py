@@ -61,10 +61,11 @@ class RateControl:
 
 
 class Pacing:
-    """Paces the connections on which one process sends image data."""
+    """Paces the connections on which one process sends image data. `delivered_bytes` have reached the receivers."""
 
     def __init__(self) -> None:
         self._senders: dict[asyncio.BaseTransport, _Sender] = {}
+        self.delivered_bytes = 0
 
     @contextmanager
     def sending(self, transport: asyncio.BaseTransport | None, destination: str) -> Iterator[None]:
@@ -97,6 +98,7 @@ class Pacing:
         if connection is None or info is None:
             del self._senders[transport]
             return
+        self.delivered_bytes += info.acked_bytes - before.acked_bytes
         delivered_bytes = (info.delivered_segments - before.delivered_segments) * info.segment_bytes
         if delivered_bytes > 0:
             throughput = delivered_bytes / (asyncio.get_running_loop().time() - began_at)

@@ -100,6 +100,7 @@ async def test_image_data_leave_a_deep_buffer_mostly_empty(tmp_path, direction):
             await asyncio.sleep(1)
         await downloads
     assert {status["state"] for status in samples} == {"online"}
+    assert max(status["link_sent_bytes_per_s"] or 0 for status in samples) < 1.1 * bloated.bytes_per_s("up")
     assert statistics.median(status["link_round_trip_s"] for status in samples) < bloated.buffer_s / 4
 
 

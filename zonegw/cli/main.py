@@ -228,12 +228,14 @@ def _link_rows(document: dict[str, Any]) -> dict[str, str]:
     if document.get("link_sent_bytes_per_s") is not None:
         sent = _bit_rate(document["link_sent_bytes_per_s"])
         received = _bit_rate(document["link_received_bytes_per_s"])
-        rows["link throughput"] = f"{sent} sent, {received} received"
+        rows["link throughput"] = f"{sent} sent, {received} received, without heartbeats"
     return rows
 
 
 def _bit_rate(bytes_per_s: float) -> str:
     kbit_per_s = bytes_per_s * 8 / 1000
+    if kbit_per_s < 1:
+        return "< 1 kbit/s"
     return f"{kbit_per_s:.0f} kbit/s" if kbit_per_s < 1000 else f"{kbit_per_s / 1000:.1f} Mbit/s"
 
 

@@ -1,20 +1,24 @@
 """Shows the operator the link to the registry: its round trip and throughput, and whether it keeps up with the load."""
 
+import logging
 from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from zonegw.blobs.remote.traffic import Traffic
+from raftreg.service.logs import STATE_CHANGE
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.database.subsystem import Database
 from zonegw.records import Position
 from zonegw.sync.uplink import LINK_FIGURES, Uplink
+
+logger = logging.getLogger(__name__)
 
 WINDOW_S = 60.0
 """Figures are averages over this time. It spans several batches on the slowest link."""
 _SAMPLE_EVERY_S = 1.0
 # A backlog counts once its oldest entry has waited so long. Writes in flight on the slowest link are younger.
 _BACKLOG_AGE_S = 30.0
-_ADVICE = "see the runbook `ZoneLinkOverloaded`"
+_ADVICE = "see the runbook ZoneLinkOverloaded"
 
 
 class Backlog(NamedTuple):
@@ -55,8 +59,8 @@ def describe_overload(samples: Sequence[Sample]) -> str | None:
     last = samples[-1]
     earlier = next(sample for sample in reversed(samples) if last.time_s - sample.time_s >= _BACKLOG_AGE_S)
     directions = (
-        ("writes in this zone", first.writes, earlier.writes, last.writes),
-        ("changes at the registry", first.changes, earlier.changes, last.changes),
+        ("this zone's writes", first.writes, earlier.writes, last.writes),
+        ("the registry's changes", first.changes, earlier.changes, last.changes),
     )
     for subject, at_first, at_earlier, at_last in directions:
         is_late = at_last.done < at_earlier.added
@@ -65,19 +69,20 @@ def describe_overload(samples: Sequence[Sample]) -> str | None:
             added_per_s = (at_last.added - at_first.added) / span_s
             done_per_s = (at_last.done - at_first.done) / span_s
             return (
-                f"the load exceeds the link to the registry: of {added_per_s:.1f} {subject} per second, "
-                f"{done_per_s:.1f} get through; {_ADVICE}"
+                f"overloaded: {subject} come at {added_per_s:.1f} per second, "
+                f"and {done_per_s:.1f} get through; {_ADVICE}"
             )
     return None
 
 
 class LinkMonitor:
-    """Takes a sample at heartbeats. `image_traffic` is that with other zones, which usually shares the link."""
+    """Takes a sample at heartbeats. Image data to and from other zones count too, since they usually share the link."""
 
-    def __init__(self, db: Database, uplink: Uplink, image_traffic: Traffic) -> None:
+    def __init__(self, db: Database, uplink: Uplink, interzone: InterzoneClient) -> None:
         self._db = db
         self._uplink = uplink
-        self._image_traffic = image_traffic
+        self._interzone = interzone
+        self._overloaded_at: float | None = None
         self._samples: deque[Sample] = deque()
         uplink.on_position(self._sample)
         uplink.on_link_change(lambda _is_up: self._samples.clear())
@@ -94,14 +99,25 @@ class LinkMonitor:
             position = registry_position  # a copy of the catalogue makes progress without moving its position
         sample = Sample(
             time_s=now,
-            sent_bytes=self._uplink.traffic.sent_bytes + self._image_traffic.sent.total(),
-            received_bytes=self._uplink.traffic.received_bytes + self._image_traffic.received.total(),
+            sent_bytes=self._uplink.traffic.sent_bytes + self._interzone.pacing.delivered_bytes,
+            received_bytes=self._uplink.traffic.received_bytes + self._interzone.traffic.received.total(),
             writes=Backlog(queued, queued - db.queue.depth(read)),
             changes=Backlog(registry_position[1], position[1]),
         )
         self._samples.append(sample)
         while len(self._samples) > 1 and now - self._samples[1].time_s >= WINDOW_S:
             self._samples.popleft()
+        self._log_overload(now)
+
+    def _log_overload(self, now: float) -> None:
+        """Log when an overload begins, and when it has been over for a window."""
+        if problem := self.problem():
+            if self._overloaded_at is None:
+                logger.warning("the link to the registry is %s", problem, extra=STATE_CHANGE)
+            self._overloaded_at = now
+        elif self._overloaded_at is not None and self._overloaded_at < self._samples[0].time_s <= now - WINDOW_S:
+            logger.info("the link to the registry is no longer overloaded", extra=STATE_CHANGE)
+            self._overloaded_at = None
 
     def document(self) -> dict[str, float | None]:
         """Return the figures for the status. Those that are unknown, as during a partition, are None."""

@@ -45,7 +45,7 @@ class Sync(Subsystem):
         uplink.expect_zones(self.zones.count())
         self.retirement = Retirement(store, uplink, limits, db.now_us)
         self.revocations = Revocations(store, uplink, holder, limits) if holder else None
-        self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client.traffic)
+        self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client)
         self.level = level.Keeper(store, uplink)
         history, pauses = History(store, catalogue, uplink, clock=db.clock), Pauses(store, db.clock)
         uplink.on_position(history.compare)

@@ -240,7 +240,7 @@ class Uplink:
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
                     self._report_retired()
-                self._settle(str(error) or "no answer in time")
+                self._settle(_describe_failed_heartbeat(error))
             await asyncio.sleep(self._next_beat_s())
 
     def _next_beat_s(self) -> float:
@@ -545,6 +545,13 @@ class Uplink:
                 if message.get("kind") == "revocation":
                     self._report_revocation(message)
                 yield cast("FeedMessage", message | {"position": _position(message["cursor"])})
+
+
+def _describe_failed_heartbeat(error: Exception) -> str:
+    """Return the reason for the status. An unknown outcome would suggest that a tenant's write is in doubt."""
+    if isinstance(error.__cause__, errors.OutcomeUnknown):
+        return f"no response to a heartbeat: {error.__cause__.message.removesuffix('; it may have been applied')}"
+    return str(error) or "no answer in time"
 
 
 def _retires(message: Mapping[str, Any], name: str) -> bool:

@@ -24,13 +24,25 @@ export function duration(seconds) {
   return seconds < 365 * 86400 ? `${Math.round(seconds / 86400)} days` : "> 1 year";
 }
 
-export function roundTrip(seconds) {
+/** The facts of a card about the link, from a zone's status or report. */
+export function linkFacts(figures) {
+  const estimate = figures.drain_estimate_s ? duration(figures.drain_estimate_s) : "unknown";
+  return [
+    ["Round trip", roundTrip(figures.link_round_trip_s)],
+    ["Drains in", figures.queue_depth ? estimate : UNKNOWN],
+    ["Sent", bitRate(figures.link_sent_bytes_per_s)],
+    ["Received", bitRate(figures.link_received_bytes_per_s)],
+  ];
+}
+
+function roundTrip(seconds) {
   return seconds === null || seconds === undefined ? UNKNOWN : `${count(Math.round(seconds * 1000))} ms`;
 }
 
-export function bitRate(bytesPerSecond) {
+function bitRate(bytesPerSecond) {
   if (bytesPerSecond === null || bytesPerSecond === undefined) return UNKNOWN;
   const kbit = (bytesPerSecond * 8) / 1000;
+  if (kbit < 1) return "< 1 kbit/s";
   return kbit < 1000 ? `${Math.round(kbit)} kbit/s` : `${(kbit / 1000).toFixed(1)} Mbit/s`;
 }
 

@@ -1,7 +1,7 @@
 // What the page shows of a zone. It is served as source.js; registry.js has the same exports.
 
 import { ask } from "./api.js";
-import { bitRate, bytes, count, counted, duration, LATE_S, lateAfterS, roundTrip, STALE_S } from "./format.js";
+import { bytes, count, counted, duration, LATE_S, lateAfterS, linkFacts, STALE_S } from "./format.js";
 
 const CHANGES_MAX = 10;
 const ALL = { "X-Zonegw-Attributes": "all" };
@@ -46,7 +46,7 @@ export async function overview() {
 }
 
 function withStatus(board, status) {
-  const { group, parked, queue_depth: depth } = status;
+  const { group, parked, queue_depth: depth, queue_oldest_s: oldest } = status;
   const own = group?.name ?? status.gateway;
   answers.set(own, { status, at: Date.now() });
   const cards = group
@@ -65,13 +65,7 @@ function withStatus(board, status) {
     problems,
     tiles: [
       ...board.tiles,
-      { label: "Queue", value: count(depth), note: queueNote(status), trend: depth },
-      {
-        label: "Round trip",
-        value: roundTrip(status.link_round_trip_s),
-        note: `↑ ${bitRate(status.link_sent_bytes_per_s)} ↓ ${bitRate(status.link_received_bytes_per_s)}`,
-        tone: status.errors.link ? "warn" : null,
-      },
+      { label: "Queue", value: count(depth), note: oldest !== null && `oldest ${duration(oldest)}`, trend: depth },
       { label: "Parked", value: count(parked), tone: parked ? "warn" : null },
       {
         label: "ID runway",
@@ -81,14 +75,18 @@ function withStatus(board, status) {
       },
       { label: "Images", value: count(status.catalogue_images), note: `feed at ${status.feed_position}` },
     ],
-    groups: [{ title: "Gateways", cards }],
+    groups: [
+      { title: "Gateways", cards },
+      { title: "Link", cards: [linkCard(status)] },
+    ],
     parked,
   };
 }
 
-function queueNote({ queue_oldest_s: oldest, drain_estimate_s: estimate }) {
-  if (oldest === null) return false;
-  return `oldest ${duration(oldest)}${estimate ? `, drains in ${duration(estimate)}` : ""}`;
+function linkCard(status) {
+  const card = { name: "WAN", facts: linkFacts(status) };
+  if (!["online", "catching-up"].includes(status.state)) return { ...card, badge: "down", tone: "bad" };
+  return status.errors.link ? { ...card, badge: "overloaded", tone: "warn" } : { ...card, badge: "up", tone: "good" };
 }
 
 // Behind a balancer, the gateways of a group answer in turns. Each one's last status counts for a while.

@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { baseImageCards } from "./distribution.js";
-import { bitRate, bytes, count, counted, duration, LATE_S, lateAfterS, moment, roundTrip, STALE_S } from "./format.js";
+import { bytes, count, counted, duration, LATE_S, lateAfterS, linkFacts, moment, STALE_S } from "./format.js";
 import { costCards, ruleCard } from "./replication.js";
 import { serversPart } from "./servers.js";
 
@@ -122,10 +122,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
       ["Queue", count(report.queue_depth)],
       ["Parked", count(report.parked)],
       ["ID runway", report.runway_s === null ? `${count(report.ids_on_hand)} IDs` : duration(report.runway_s)],
-      ["Round trip", roundTrip(report.link_round_trip_s)],
-      ["Drains in", duration(report.drain_estimate_s || null)],
-      ["Sent", bitRate(report.link_sent_bytes_per_s)],
-      ["Received", bitRate(report.link_received_bytes_per_s)],
+      ...linkFacts(report),
     ];
   }
   const lateInS = (report?.every_s ?? LATE_S) + lateAfterS(report) - silent;
@@ -145,6 +142,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
   else if (report.staleness_s > STALE_S) warn(`lags behind the registry by more than ${STALE_S} s`);
   if (report.parked) warn(`has ${counted(report.parked, "parked write")}: decide in its own console`);
   if (report.voters_connected < report.voters) warn("lacks a gateway of its group");
+  if (report.errors?.split(",").includes("link")) warn("has more load than its link carries");
   if (report.errors) warn(`reports errors (${report.errors.replaceAll(",", ", ")}): see its own console`);
   card.aside = report.voters && `${report.voters_connected} of ${report.voters} gateways`;
   // Its first heartbeat after an outage still says "degraded".

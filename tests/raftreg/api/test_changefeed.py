@@ -62,9 +62,9 @@ async def test_changes_come_in_order_each_once_from_any_cursor(client: Client) -
 async def test_a_new_consumer_gets_a_heartbeat_at_once_and_then_every_second(cluster: Registry, monkeypatch) -> None:
     begun, run = [], changefeed._Consumer.run
 
-    def noted(consumer, write, heartbeat_s):
+    def noted(consumer, write, heartbeat_s, **options):
         begun.append((consumer.heartbeat_due, heartbeat_s))
-        return run(consumer, write, heartbeat_s)
+        return run(consumer, write, heartbeat_s, **options)
 
     monkeypatch.setattr(changefeed._Consumer, "run", noted)
     async with cluster.client() as client, asyncio.timeout(50), aclosing(client.changes("1.0", heartbeat_s=60)) as feed:

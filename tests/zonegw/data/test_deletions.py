@@ -235,9 +235,12 @@ class ProtectingLink(LossyLink):
         self._client, self._image = client, image
 
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
-        if any(unpack(operation["payload"] or b"")["op"] == "delete_image" for operation in operations):
-            await self._client.update_image(self._image["id"], set={"protected": True}, force=True)
-        return await super().session_operations(session, operations)
+        results = []
+        for operation in operations:  # the delete may share a request with the image's create
+            if unpack(operation["payload"] or b"")["op"] == "delete_image":
+                await self._client.update_image(self._image["id"], set={"protected": True}, force=True)
+            results += await super().session_operations(session, [operation])
+        return results
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ def test_the_time_to_drain_includes_new_writes(added_per_s, done_per_s, estimate
 @pytest.mark.parametrize("direction", ["writes", "changes"])
 def test_a_backlog_that_keeps_growing_is_reported_with_both_rates(direction):
     message = describe_overload(samples(100, 20, 5, direction))
-    assert f"of 20.0 {direction}" in message
+    assert f"{direction} come at 20.0" in message
     assert "5.0 get through" in message
 
 

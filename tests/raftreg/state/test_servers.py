@@ -452,5 +452,6 @@ def test_the_drill_of_another_projects_image_says_nothing_of_a_server(life):
 
 @pytest.mark.slow
 def test_a_server_with_a_week_of_backups_adds_few_bytes():
-    assert (size := bench.bytes_of_server(600, 7)) <= bench.BYTES_MAX
-    assert size < bench.bytes_of_server(600, 7, drilled=True) <= size + bench.DRILL_BYTES_MAX
+    """Whole pages are counted. With a few hundred servers, the same rows differ by 10 % in how they fill them."""
+    assert (size := bench.bytes_of_server(2400, 7)) <= bench.BYTES_MAX
+    assert size < bench.bytes_of_server(2400, 7, drilled=True) <= size + bench.DRILL_BYTES_MAX

@@ -205,7 +205,8 @@ class FeedConsumer:
 
         Raises RegistryAway if the registry that responds afterwards may have another history.
         """
-        self.last_error = str(error)
+        # The uplink reports a partition, and stops doing so while a long copy still goes on.
+        self.last_error = str(error) if self._source.up else None
         await asyncio.sleep(self._limits.retry_delay_min_s)
         self._heard.clear()
         # A heartbeat shows that the link is back. But an observer may serve pages while no heartbeat succeeds.
@@ -366,6 +367,7 @@ class FeedConsumer:
                 raise RegistryAway(f"the registry has gone from {start} to {chunk['start']} while its images were read")
             self._check_start(start)
             self._intake.images(chunk["images"], start[1])
+            self.last_error = None
             await self._store.durable()
         if start is None:
             raise RegistryAway("the bootstrap was empty: not even its position arrived")

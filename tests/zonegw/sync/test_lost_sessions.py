@@ -217,7 +217,8 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     fra.gateway.sync.drainer._link = fra.gateway.uplink
     await until(lambda: len(fra.parked()) == 3, "the others to be parked")
     applied = {"name": "first", "min_ram": 7} if initial_level == 6 else {"name": "third", "min_ram": 8}
-    await fra.seen(image, **applied)
+    # The version shows that the changefeed has brought these values, which the overlay had too.
+    await fra.seen(image, **applied, version=(await client.get_image(image["id"]))["version"])
     await until(lambda: fra.gateway.store.committed().count("overlay") == 0, "own versions to be forgotten")
     assert await retry_lost(fra) == {}
     registered = await client.get_image(image["id"])

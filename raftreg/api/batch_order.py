@@ -22,7 +22,10 @@ class BatchOrder:
         return self._proposed.setdefault((session, last), asyncio.Event())
 
     async def wait_for(self, session: str, last: int, deadline_s: float) -> None:
-        """Wait until that batch is proposed, for at most WAIT_MAX_S and half of the caller's deadline."""
+        """Hold back a batch until the preceding batch, which ends with operation `last`, is proposed.
+
+        The wait ends after WAIT_MAX_S or half of the caller's deadline, whichever is shorter.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(min(WAIT_MAX_S, deadline_s / 2)):
                 await self.proposed(session, last).wait()

@@ -279,11 +279,11 @@ class Snapshots:
         return sender
 
     def is_sending(self, peer: str) -> bool:
-        """Whether a peer has been sent some chunks, and not yet the last."""
+        """Whether a snapshot transfer to this peer is in progress."""
         return peer in self._senders
 
     def index_sent(self, peer: str) -> int:
-        """The log index of the snapshot whose last chunk this peer has just been sent."""
+        """Return the log index after which replication to a peer continues. Valid right after its last chunk."""
         return self._served[peer].needs
 
     def begin_tick(self) -> None:

@@ -177,7 +177,10 @@ class RaftTransport:
             self._pause(observer)  # pysyncobj would send the rest during a whole heartbeat period
 
     def _pause(self, peer: str) -> None:
-        """Hide a peer from pysyncobj until the end of this tick. That would cancel a snapshot that is being sent."""
+        """Stop pysyncobj from sending to a peer for the rest of this tick.
+
+        Don't call this during a snapshot transfer to that peer: pysyncobj would cancel the transfer.
+        """
         self._core.pause(peer)
         self._paused.append(peer)
 

@@ -16,7 +16,7 @@ class BatchSize:
         self.rows = most
 
     def record_success(self, rows: int, took_s: float) -> None:
-        """Adapt to a request that has transferred `rows`."""
+        """Choose the next size from the throughput of a request that has transferred `rows`."""
         target_s = max(TARGET_S, self._paths.stall_s)
         fitting = round(rows * target_s / max(took_s, target_s / _GROWTH_MAX))
         if took_s <= target_s:

@@ -228,7 +228,7 @@ class RequestTimeout:
 
     @property
     def elapsed_s(self) -> float:
-        """The time since the request got its connection."""
+        """The request's duration so far, without the time to connect, for measuring the round trip."""
         return self._clock() - self._sent_at
 
     @property
@@ -265,7 +265,7 @@ class RequestTimeout:
         return max(self._idle_s, self.path.stall_s)
 
     def watch(self, connection: Connection, path: Path, *, is_reused: bool) -> None:
-        """Take the connection on which the request is about to be sent."""
+        """Start watching the request's connection for progress, and restart the idle time."""
         if self._timeout is None or asyncio.current_task() is not self._task:
             return  # a task that was started in the block has inherited its context
         self._connection = connection

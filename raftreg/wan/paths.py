@@ -49,7 +49,7 @@ class Path:
         return stall_timeout_s(self.round_trip_s)
 
     def record_round_trip(self, seconds: float) -> None:
-        """Record the duration of a small request that the other host answers without work."""
+        """Update the estimated round trip with the duration of a small request, such as a heartbeat."""
         known_s = self.round_trip_s
         if known_s is None or seconds < known_s:
             self.round_trip_s = seconds
@@ -57,12 +57,12 @@ class Path:
             self.round_trip_s = known_s + _RISE * (seconds - known_s)
 
     def record_at_most(self, seconds: float) -> None:
-        """Record the duration of any request, which is an upper bound of the round trip."""
+        """Lower the estimated round trip if a whole request has taken less time."""
         if self.round_trip_s is not None and seconds < self.round_trip_s:
             self.round_trip_s = seconds
 
     def record_at_least(self, seconds: float) -> None:
-        """Record TCP's own measurement. It is a lower bound, since the connection may end at a proxy."""
+        """Raise the estimated round trip to TCP's measurement, which covers only the way to the first proxy."""
         if seconds > (self.round_trip_s or 0):
             self.round_trip_s = seconds
 

@@ -68,7 +68,7 @@ class ZoneBusy(DataUnavailable):
 
 
 class Interrupted(DataUnavailable):
-    """The connection broke or stalled during a transfer. What has arrived is valid."""
+    """A transfer from another zone broke off or stalled. The caller may keep the data that have arrived."""
 
 
 class NotThere(DataUnavailable):

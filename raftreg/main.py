@@ -62,6 +62,7 @@ from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
 from raftreg.upgraded_store import UpgradedStore
+from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
 
@@ -175,6 +176,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     def status() -> dict[str, Any]:
         found = _status(peer, backups, ids, failed, levels)
         found["errors"] += archive.errors() + archiver.errors()
+        if dns_problem := shared_resolver().problem():
+            found["errors"].append(dns_problem)
         found["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, found["backup"])
         return {**found, "archive": archive.status()}
 

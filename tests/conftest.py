@@ -19,6 +19,7 @@ from oslo_policy import _parser as policy_parser
 from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
 from raftreg.service.log_output import TextLines
+from raftreg.wan import resolver
 from tests.harness import ceph, commands, costs, needs, network, workers
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state
@@ -88,6 +89,12 @@ def short_garbage_collections() -> None:
     """Hide what pytest and earlier modules keep. A search through all that can outlast the timeouts of a test."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def own_resolver() -> None:
+    """No test sees the addresses or the DNS errors of an earlier test."""
+    resolver._shared = resolver.Resolver()
 
 
 @pytest.fixture

@@ -24,12 +24,18 @@ from raftreg.config import TlsFiles
 from raftreg.offline import recovery
 from raftreg.raft import clock
 from raftreg.service import age_clock
+from raftreg.wan.resolver import Resolver
 
 START_S = 1000.0
 START_US = 1_700_000_000_000_000
 DAY_US = 24 * 3_600_000_000
 # Events in the report of a violation: about three election timeouts.
 TRACE_EVENTS_MAX = 400
+
+
+async def _name_as_address(_resolver: Resolver, host: str) -> tuple[str, ...]:
+    """Replace DNS: the simulated network connects processes by their names."""
+    return (host,)
 
 
 class World:
@@ -56,6 +62,7 @@ class World:
         clocks = SimpleNamespace(**{**vars(time), "clock_gettime": self._machine_clock, "time": self._wall_clock})
         seeded = SimpleNamespace(**{**vars(secrets), "randbelow": random.randrange})
         patches: Patches = [(clock, "time", clocks), (age_clock, "time", clocks), (recovery, "secrets", seeded)]
+        patches = [*patches, (Resolver, "resolve", _name_as_address)]
         self._patches.enter_context(replaced([*patches, (clock, "_machine_age", self._age_clock)]))
 
     def close(self) -> None:

@@ -22,6 +22,7 @@ from raftreg.listeners.request_log import note, request_id
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
 from raftreg.service.causes import cause_of
+from raftreg.wan.outgoing import HttpConnector
 
 # In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
 _GATHERED, _GATHER_S = ("/operations", "/deletions"), 0.1
@@ -57,11 +58,11 @@ def _refused_by_observer(not_leader: errors.NotLeader, url: str | None) -> error
     return errors.NotLeader(not_leader.leader, f"an observer does not accept writes; send them to {leader}", url=url)
 
 
-class _Connector(aiohttp.TCPConnector):
+class _Connector(HttpConnector):
     """Its waits for a connection can be ended. Their requests have surely not left."""
 
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
+    def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
+        super().__init__(tls, **options)
         self._waits: set[asyncio.Timeout] = set()
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:
@@ -183,9 +184,7 @@ class Forwarder:
         if self._session is None:
             # A leader that keeps its links is only busy.
             connect_s = self._context.limits.forward_connect_s + self._context.config.timing.transfer_max_s
-            connector = _Connector(
-                limit=self._context.limits.forward_connections_max, ssl=self._tls or False, keepalive_timeout=60
-            )
+            connector = _Connector(self._tls, limit=self._context.limits.forward_connections_max, keepalive_timeout=60)
             self._session = aiohttp.ClientSession(
                 connector=connector,
                 cookie_jar=aiohttp.DummyCookieJar(),

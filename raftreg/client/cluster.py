@@ -18,6 +18,8 @@ from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.schema import (
     CertificatesRevoked,
 )
+from raftreg.wan.connector import address_of
+from raftreg.wan.resolver import shared_resolver
 
 # A stolen peer that responds slowly delays the lists of the others for this long. The longest list takes nearly as long
 # on the slowest link.
@@ -58,6 +60,9 @@ class ClusterRequests(Requests):
             kind = {} if body is None else {"Content-Type": wire.MSGPACK}
             headers = {**self.headers, **kind}
             attempt = Attempt(method, f"{wire.PREFIX}/{path}", query_of(params), data, headers, is_single=True)
+            host, _ = address_of(endpoint.url)
+            if self._is_adaptive and host:
+                await shared_resolver().prepare(host)
             try:
                 return await self.once(attempt, endpoint, deadline_s)
             except errors.RegistryError as error:

@@ -40,6 +40,7 @@ from raftreg.service.causes import cause_of
 from raftreg.wan import compression
 from raftreg.wan.connector import Connector, RequestTimeout, address_of
 from raftreg.wan.paths import STALL_MAX_S, STALLS_PER_DEADLINE, Paths
+from raftreg.wan.resolver import shared_resolver
 
 Document = dict[str, Any]
 
@@ -395,11 +396,11 @@ class Requests:
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
             endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
-            raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
+            raise _unreachable(endpoint, error) from None
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
             attempt.silent = True
             if not timeout.has_connected and attempt.message is None:
-                raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
+                raise _unreachable(endpoint, error) from None
             attempt.sent = True
             raise _lost(attempt, endpoint, error) from None
         except asyncio.CancelledError:
@@ -503,13 +504,7 @@ class Requests:
             self._loop = asyncio.get_running_loop()
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
-                connector=Connector(
-                    self.paths,
-                    limit=self._connections_max,
-                    ssl=self._ssl or False,
-                    keepalive_timeout=KEEPALIVE_S,
-                    use_dns_cache=False,  # a pod that restarts has a new address
-                ),
+                connector=Connector(self.paths, self._ssl, limit=self._connections_max, keepalive_timeout=KEEPALIVE_S),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,
@@ -564,6 +559,12 @@ def error_of(answer: aiohttp.ClientResponse, data: bytes) -> errors.RegistryErro
         return errors.from_fields(document["error"], answer.status)
     except (errors.BadRequest, KeyError, TypeError):
         return errors.InternalError(f"{answer.url.origin()} answered {answer.status} without an error of the registry")
+
+
+def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
+    """Return the error for a request that got no connection."""
+    host, _ = address_of(endpoint.url)
+    return errors.Unreachable(f"{endpoint.url} cannot be reached: {shared_resolver().explain(host, error)}")
 
 
 def _lost(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:

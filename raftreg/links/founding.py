@@ -14,9 +14,10 @@ from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol, HelloAck
 from raftreg.listeners.connections import Connections
 from raftreg.raft.founding import Answer, Empty, Found, Join, Standing, decide, may_found
 from raftreg.raft.messages import Message
-from raftreg.service.causes import cause_of
 from raftreg.service.settings import split_address
 from raftreg.storage.program import Program
+from raftreg.wan import outgoing
+from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
 
@@ -95,18 +96,18 @@ class Founding:
             link.finish(HelloAck(type="hello_ack", error=f"{self._name} runs, but waits; its log says for what"))
 
     async def _ask(self, name: str, address: str) -> Answer:
-        loop = asyncio.get_running_loop()
+        host, port = split_address(address)
         received: list[Message] = []
         link = FrameProtocol(HELLO_BYTES_MAX, lambda _link, message: received.append(message), name)
         try:
             async with asyncio.timeout(_ASK_MAX_S):
-                await loop.create_connection(lambda: link, *split_address(address), ssl=self.holder.client_context())
+                await outgoing.connect(lambda: link, host, port, self.holder.client_context())
                 if link.certified_name() != name:
                     return f"the certificate at {address} is not that of {name}"
                 link.send({"type": QUESTION, "may_found": may_found(self._name, self._own)}, HELLO_BYTES_MAX)
                 await asyncio.shield(link.closed)
         except (OSError, TimeoutError) as error:
-            return f"{address}: {cause_of(error)}"
+            return f"{address}: {shared_resolver().explain(host, error)}"
         finally:
             link.abort()
         if not received:

@@ -21,6 +21,8 @@ from raftreg.raft.clock import now
 from raftreg.raft.messages import Message
 from raftreg.raft.node import RaftNode
 from raftreg.service.causes import cause_of
+from raftreg.wan import outgoing
+from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
 
@@ -120,7 +122,8 @@ class VoterLinks:
                 self._note(voter, cause_of(error))
             except (OSError, TimeoutError) as error:
                 timeouts += isinstance(error, TimeoutError)
-                logger.info("no link to %s at %s: %s", voter, address, cause_of(error))
+                cause = shared_resolver().explain(split_address(address)[0], error)
+                logger.info("no link to %s at %s: %s", voter, address, cause)
             except Exception:
                 logger.exception("dialling %s failed; it is tried again", voter)
             else:
@@ -139,8 +142,8 @@ class VoterLinks:
             if not answered.done():
                 answered.set_result(None)
 
-        _, link = await asyncio.get_running_loop().create_connection(
-            lambda: FrameProtocol(self._limits.frame_bytes_max, on_answer, voter), host, port, ssl=self._client_ssl
+        link = await outgoing.connect(
+            lambda: FrameProtocol(self._limits.frame_bytes_max, on_answer, voter), host, port, self._client_ssl
         )
         try:
             if link.certified_name() != voter:

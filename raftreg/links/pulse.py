@@ -19,6 +19,7 @@ from raftreg.config import split_address
 from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol
 from raftreg.raft.messages import Busy
 from raftreg.service.causes import cause_of
+from raftreg.wan import outgoing
 
 logger = logging.getLogger(__name__)
 
@@ -73,10 +74,11 @@ class Pulse:
         while True:
             try:
                 async with asyncio.timeout(_DIAL_MAX_S):
-                    _, connection = await asyncio.get_running_loop().create_connection(
-                        lambda: FrameProtocol(HELLO_BYTES_MAX, lambda *_: None, name), *split_address(address),
-                        ssl=self._tls,
-                    )  # fmt: skip
+                    connection = await outgoing.connect(
+                        lambda: FrameProtocol(HELLO_BYTES_MAX, lambda *_: None, name),
+                        *split_address(address),
+                        self._tls,
+                    )
             except OSError as error:  # TimeoutError is one
                 logger.info("no pulse to %s at %s: %s", name, address, cause_of(error))
             else:

@@ -47,6 +47,8 @@ from raftreg.raft.positions import Hello, has_forgotten
 from raftreg.raft.voter_set import objection
 from raftreg.service.causes import cause_of
 from raftreg.storage.records import Position
+from raftreg.wan import outgoing
+from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
 
@@ -269,12 +271,13 @@ class PeerLinks:
                 self._note(name, cause_of(error))
             except (OSError, TimeoutError) as error:
                 timeouts += isinstance(error, TimeoutError)
+                cause = shared_resolver().explain(split_address(address)[0], error)
                 if address == self._peers[name].addresses[0]:  # the others are earlier ones
-                    self._peers[name].unreachable = f"{address}: {cause_of(error)}"
+                    self._peers[name].unreachable = f"{address}: {cause}"
                     if isinstance(error, ConnectionRefusedError) and self._peers[name].inbound is None:
                         self._raft.elections.process_ended(name)
                         self._wake()
-                logger.info("no link to %s at %s: %s", name, address, cause_of(error))
+                logger.info("no link to %s at %s: %s", name, address, cause)
             except Exception:
                 logger.exception("dialling %s failed; it is tried again", name)
             else:
@@ -303,8 +306,8 @@ class PeerLinks:
             if not answered.done():
                 answered.set_result(message)
 
-        _, link = await asyncio.get_running_loop().create_connection(
-            lambda: FrameProtocol(self._limits.frame_bytes_max, on_frame, name), host, port, ssl=self._client_ssl
+        link = await outgoing.connect(
+            lambda: FrameProtocol(self._limits.frame_bytes_max, on_frame, name), host, port, self._client_ssl
         )
         try:
             if link.certified_name() != name:

@@ -17,6 +17,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from raftreg.listeners.connections import Connections
+from raftreg.wan.resolver import shared_resolver
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # From a read in memory to a write that waits for a distant registry.
@@ -24,7 +25,7 @@ REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 
 
 def process_registry(package: str) -> CollectorRegistry:
-    """A registry with the release, the clock and, on Linux, `process_*`."""
+    """A registry with the release, the clock, DNS lookups and, on Linux, `process_*`."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -32,7 +33,16 @@ def process_registry(package: str) -> CollectorRegistry:
     Info(f"{package}_build", "The release that this process runs.", registry=registry).info(release)
     clock = Gauge(f"{package}_clock_timestamp_seconds", "Time by this machine's clock.", registry=registry)
     clock.set_function(time.time)
+    registry.register(AtScrape(lambda: _dns_metrics(package)))
     return registry
+
+
+def _dns_metrics(package: str) -> Iterator[Metric]:
+    resolver = shared_resolver()
+    text = "Host names whose DNS lookups are slow or fail. The status names them."
+    yield reading(f"{package}_dns_names_failing", text, len(resolver.check_names()))
+    text = "DNS lookups by result: ok, slow or failed. Those of web-download don't count."
+    yield readings(f"{package}_dns_lookups_total", text, "result", resolver.lookup_counts)
 
 
 def reading(name: str, text: str, value: float | None) -> Metric:

@@ -27,6 +27,7 @@ from raftreg.storage.durable import built, sync_directory
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
+from raftreg.wan import outgoing
 
 GATEWAYS = "gateways"
 DEFAULT_PEER = "a"
@@ -251,7 +252,7 @@ async def answering(addresses: Iterable[str]) -> list[str]:
             return False
         try:
             async with asyncio.timeout(_PROBE_S):
-                _, writer = await asyncio.open_connection(host, port)
+                _, writer = await outgoing.open_streams(host, port, None)
         except (OSError, TimeoutError):
             return False
         writer.close()

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import socket
+import ssl
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
@@ -18,6 +19,7 @@ from yarl import URL
 
 from raftreg.wan import tcp
 from raftreg.wan.idle_timeout import IdleTimeout
+from raftreg.wan.outgoing import HttpConnector
 from raftreg.wan.paths import STALL_MAX_S, Path, Paths
 
 # How long a connection attempt goes on after its request has left, and how long its connection then waits for one.
@@ -100,7 +102,7 @@ class _Dial:
         self.task.cancel()
 
 
-class Connector(aiohttp.TCPConnector):
+class Connector(HttpConnector):
     """A connector whose timeout `sock_connect` is extended to the stall timeout of the path.
 
     One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
@@ -108,8 +110,8 @@ class Connector(aiohttp.TCPConnector):
     the failover from a dead host.
     """
 
-    def __init__(self, paths: Paths, **options: Any) -> None:
-        super().__init__(socket_factory=_Dial.create_socket, **options)
+    def __init__(self, paths: Paths, tls: ssl.SSLContext | None = None, **options: Any) -> None:
+        super().__init__(tls, socket_factory=_Dial.create_socket, **options)
         self._paths = paths
         self._spares: dict[object, _Dial] = {}
         self._used_at: WeakKeyDictionary[ResponseHandler, float] = WeakKeyDictionary()

@@ -36,6 +36,8 @@ _outer = _inner = None
 _refused = []
 _counted = Counter()
 name_servers = []
+# By host name: the function that takes its queries, as (query, reply). `tests.harness.name_server` sets them up.
+served_names = {}
 
 
 def is_isolated():
@@ -85,14 +87,19 @@ def _configured_name_servers():
 
 
 def _refuse_names(listener):
-    """The namespace's own name server: it notes each name, and answers that there is none (RFC 1035, 4.1)."""
+    """The namespace's own name server: it notes each unknown name, and answers that there is none (RFC 1035)."""
     while True:
         query, client = listener.recvfrom(4096)
         labels, rest = [], query[12:]
         while rest and rest[0]:
             labels.append(rest[1 : 1 + rest[0]])
             rest = rest[1 + rest[0] :]
-        _refused.append(b".".join(labels).decode(errors="replace"))
+        name = b".".join(labels).decode(errors="replace")
+        if serve := served_names.get(name):
+            serve(query, lambda response, client=client: listener.sendto(response, client))
+            continue
+        if not any(name.startswith(f"{served}.") for served in list(served_names)):  # with a search domain
+            _refused.append(name)
         listener.sendto(query[:2] + b"\x81\x83" + query[4:], client)
 
 
@@ -141,7 +148,7 @@ def _audit(event, arguments):
     else:
         return
     host = host.decode(errors="replace") if isinstance(host, bytes) else host
-    if not isinstance(host, str) or host.lower() in ("", "localhost"):
+    if not isinstance(host, str) or host.lower() in ("", "localhost", *served_names):
         return
     address = _address(host)
     # In the namespace, only what a test has set up has a route.

@@ -290,6 +290,9 @@ CASES: list[tuple[str, Case]] = [
             )),
         )
     ),
+    ("DNSLookupsFailing", Case(A, ["a raftreg_dns_names_failing 2"], ["a raftreg_dns_names_failing 1>0@3"])),
+    ("DNSLookupsFailing", Case(G, ["g zonegw_dns_names_failing 1"], ["g zonegw_dns_names_failing 0"])),
+    ("GatewayError", Case(G, [], ['g zonegw_error{part="dns"} 1'])),
     ("ClockWrong", Case(
         A, ["a raftreg_clock_ahead_seconds -3"], [f"a raftreg_clock_ahead_seconds {value}" for value in ("1", "NaN")]
     )),

@@ -22,6 +22,7 @@ SEARCHES = {
     "RPO": "guide/server-backups",
     "retention": "guide/nightly-backups",
     "base image": "guide/base-images",
+    "DNS": "guide/runbooks",
     "demo": "guide/demo",
     "quickstart": "guide/demo",
     "high availability": "guide/groups",

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from raftreg.listeners.monitoring import Check, failing_if
+from raftreg.wan.resolver import shared_resolver
 from zonegw.background import Background
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import zone_end
@@ -93,6 +94,7 @@ class Status:
         for subsystem in self._subsystems:
             document |= subsystem.document()
             problems |= subsystem.problems()
+        problems["dns"] = shared_resolver().problem()
         errors = {name: error for name, error in (problems | failures).items() if error}
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,

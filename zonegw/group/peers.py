@@ -24,6 +24,7 @@ from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from raftreg.service.causes import cause_of
+from raftreg.wan.outgoing import HttpConnector
 from zonegw.api.file_response import PIECE_BYTES
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewaysAway, NotFound
@@ -105,13 +106,12 @@ class _Watch:
 _WATCH: ContextVar[_Watch] = ContextVar("watch")
 
 
-class _Pool(aiohttp.TCPConnector):
+class _Pool(HttpConnector):
     """Any number of connections, of which few are being opened at a time. So neither an iteration of the event loop nor
     the other gateway's backlog has hundreds of handshakes, and requests that wait take connections that become free."""
 
     def __init__(self, tls: ssl.SSLContext, limits: Limits) -> None:
-        # A pod that restarts has a new address.
-        super().__init__(ssl=tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2, use_dns_cache=False)
+        super().__init__(tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2)
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(partial(asyncio.Semaphore, _OPENING_MAX))
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:

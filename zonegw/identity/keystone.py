@@ -16,6 +16,9 @@ import msgspec
 
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
+from raftreg.wan.connector import address_of
+from raftreg.wan.outgoing import HttpConnector
+from raftreg.wan.resolver import shared_resolver
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.fair_queue import FairQueue
@@ -137,7 +140,7 @@ class Keystone:
                 found = await request
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
             reason = refused_certificate(error) if isinstance(error, aiohttp.ClientConnectorCertificateError) else ""
-            reason = reason or cause_of(error)
+            reason = reason or shared_resolver().explain(address_of(self._config.url)[0], error)
             if self.problem != reason:
                 logger.error("Keystone at %s can't be asked about tokens: %s", self._config.url, reason)
             self.problem, self._retry_at = reason, self._clock() + self._config.retry_s
@@ -284,7 +287,7 @@ class Keystone:
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
             context = trusting(self._config.ca_file)
-            self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context))
+            self._session = aiohttp.ClientSession(connector=HttpConnector(context))
         return self._session
 
     async def close(self) -> None:

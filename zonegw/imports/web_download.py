@@ -14,20 +14,19 @@ import re
 import socket
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
-from concurrent.futures import Future
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from threading import BoundedSemaphore, Thread
 from typing import Any
 
 import aiohttp
-from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.connector import Connection
 from yarl import URL
 
 from raftreg.listeners.event_loop import Ending, keep_end
 from raftreg.listeners.pace import incoming
+from raftreg.wan.outgoing import HttpConnector
+from raftreg.wan.resolver import Resolver, TooManyLookups
 from zonegw.config.imports import WebRules
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
@@ -38,7 +37,9 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 REDIRECTS = (301, 302, 303, 307, 308)
 # Threads that wait for name servers.
 LOOKUPS_MAX = 64
-_lookups = BoundedSemaphore(LOOKUPS_MAX)
+# Tenants choose these names, so they stay out of the shared resolver and the status. No flag hides the addresses of a
+# family that this machine lacks: a proxy may reach them.
+_resolver = Resolver(names_max=LOOKUPS_MAX, serves_stale=False, flags=0)
 # Well-known prefix of NAT64: the last 32 bits are an IPv4 address.
 NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 _MAY_BE_CUT = "the data may be incomplete; try again, or use a server that sends Content-Length"
@@ -172,10 +173,9 @@ class WebDownload:
         headers = {"Range": f"bytes={start}-"} if start else {}
         for _ in range(self._limits.web_redirects_max + 1):
             proxy = proxy_for(url)
-            connector = _Connector(
-                resolver=None if proxy else _CheckedResolver(self), use_dns_cache=False, force_close=True,
-                ssl=await self._context() if url.scheme == "https" else True,
-            )  # fmt: skip
+            tls = await self._context() if url.scheme == "https" else None
+            # With a proxy, the connector resolves only the proxy's name, which the operator has chosen.
+            connector = _Connector(tls, resolve=None if proxy else self._checked_addresses, force_close=True)
             async with self._session(connector) as session:
                 async with asyncio.timeout_at(deadline):
                     if proxy is None:
@@ -200,7 +200,7 @@ class WebDownload:
                 self._tls.sslobject_class = _Tls
             return self._tls
 
-    def _session(self, connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
+    def _session(self, connector: HttpConnector) -> aiohttp.ClientSession:
         idle = self._limits.web_idle_max_s
         return aiohttp.ClientSession(
             connector=connector,
@@ -224,19 +224,29 @@ class WebDownload:
 
     async def _for_proxy(self, url: URL) -> list[URL]:
         """What to ask a proxy for. It would resolve a name again, and could get an internal address then."""
-        host, resolver = url.raw_host or "", _CheckedResolver(self)
+        host = url.raw_host or ""
         if any(name.lower().rstrip(".") in self._rules.allowed_hosts for name in (host, url.host or "")):
             with suppress(socket.gaierror):  # at some sites only the proxy resolves public names
-                await resolver.resolve(host)
+                await self._checked_addresses(host)
             return [url]
         advice = "ask the operator to list the host in import.web_download.allowed_hosts"
         try:
-            addresses = [found["host"] for found in await resolver.resolve(host)]
+            addresses = await self._checked_addresses(host)
         except socket.gaierror as error:
             raise DataUnavailable(f"{host} has no address in this zone: check the URL, or {advice}") from error
-        if url.scheme == "http" and addresses != [host]:  # a proxy would replace the header Host by the address
+        if url.scheme == "http" and addresses != (host,):  # a proxy would replace the header Host by the address
             raise BadRequest(f"this zone fetches through an HTTP proxy: use an https URL, or {advice}")
         return [url.with_host(address) for address in addresses]
+
+    async def _checked_addresses(self, host: str) -> tuple[str, ...]:
+        """Resolve a tenant's host name. Raises BadRequest if any of its addresses is not allowed."""
+        try:
+            addresses = await _resolver.resolve(host)
+        except TooManyLookups:
+            raise DataUnavailable("too many names are being looked up for imports: try again") from None
+        for address in addresses:
+            self.check_address(ipaddress.ip_address(address))
+        return addresses
 
     def _check_peer(self, response: aiohttp.ClientResponse) -> None:
         """Check the peer's address again. After a short response the connection may be closed already."""
@@ -263,7 +273,7 @@ class _Tls(ssl.SSLObject):
         return data
 
 
-class _Connector(aiohttp.TCPConnector):
+class _Connector(HttpConnector):
     """Keeps the `ending` of its last connection."""
 
     ending: Ending
@@ -303,54 +313,6 @@ def _check_coding(answer: _Answer) -> None:
         codings += f" {headers.get('Content-Encoding', '')}"
     if found := re.search(r"\b(gzip|deflate|compress|br|zstd)\b", codings.lower()):
         raise DataUnavailable(f"{answer.url} sends the file compressed with {found[0]}: download it, then upload it")
-
-
-class _CheckedResolver(AbstractResolver):
-    """Resolves a name. If one of its addresses is not allowed, all are refused."""
-
-    def __init__(self, web: WebDownload) -> None:
-        self._web = web
-
-    async def resolve(
-        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
-    ) -> list[ResolveResult]:
-        results, found = [], await _looked_up(host, port, family)
-        for kind, _, protocol, _, place in found:
-            address = str(place[0])
-            self._web.check_address(ipaddress.ip_address(address))
-            results.append(
-                ResolveResult(
-                    hostname=host, host=address, port=port, family=kind, proto=protocol, flags=socket.AI_NUMERICHOST
-                )
-            )
-        return results
-
-    async def close(self) -> None:
-        pass
-
-
-async def _looked_up(host: str, port: int, family: socket.AddressFamily) -> list[Any]:
-    """`getaddrinfo` in a thread of its own. The event loop has few for lookups, which Keystone's name needs too, and a
-    name server that never answers keeps one for many seconds."""
-    if not _lookups.acquire(blocking=False):
-        raise DataUnavailable("too many names are being looked up for imports: try again")
-    found: Future[list[Any]] = Future()
-    found.set_running_or_notify_cancel()
-
-    def look_up() -> None:
-        try:
-            found.set_result(socket.getaddrinfo(host, port, family, socket.SOCK_STREAM))
-        except Exception as error:
-            found.set_exception(error)
-        finally:
-            _lookups.release()
-
-    try:
-        Thread(target=look_up, name="lookup for an import", daemon=True).start()
-    except RuntimeError:  # the system has no more threads
-        _lookups.release()
-        raise
-    return await asyncio.wrap_future(found)
 
 
 def _joined(url: URL, target: str) -> str:

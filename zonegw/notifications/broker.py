@@ -25,6 +25,7 @@ from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import warn
 from raftreg.service.settings import split_address
 from raftreg.service.typed_files import decoded
+from raftreg.wan import outgoing
 from zonegw.config.notifications import OSLO_OPTIONS, NotificationRules
 from zonegw.errors import ConfigError
 from zonegw.http_client.outside import trusting
@@ -125,10 +126,17 @@ def _context(rules: NotificationRules) -> ssl.SSLContext:
 async def connected(url: URL, rules: NotificationRules) -> AsyncIterator[Broker]:
     import aiormq
 
+    class Transport(aiormq.TransportFactory):
+        async def create(self, url: URL, **_options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+            try:
+                return await outgoing.open_streams(url.raw_host or "", url.port or 0, context)
+            except OSError as error:
+                raise aiormq.AMQPConnectionError(*error.args) from error
+
     logging.getLogger("aiormq").setLevel(logging.CRITICAL)  # it logs each attempt, and the publisher has the reason
     rules = _with_options(rules)
     context = await asyncio.to_thread(_context, rules) if url.scheme == "amqps" else None
-    connection = aiormq.Connection(url, context=context)
+    connection = aiormq.Connection(url, transport_factory=Transport())
     try:
         async with asyncio.timeout(CONNECT_MAX_S):
             await _connect(connection, is_tls=context is not None)

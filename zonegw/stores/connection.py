@@ -15,6 +15,7 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
+from raftreg.wan.outgoing import HttpConnector
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
 from zonegw.http_client.answers import TooLong, whole_body
@@ -210,9 +211,11 @@ class Connection(ABC):
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                timeout=self._timeout(self._limits.store_idle_max_s), headers={"Accept-Encoding": "identity"},
-                connector=aiohttp.TCPConnector(limit=0, ssl=self._tls), auto_decompress=False,
-            )  # fmt: skip
+                timeout=self._timeout(self._limits.store_idle_max_s),
+                headers={"Accept-Encoding": "identity"},
+                connector=HttpConnector(self._tls, limit=0),
+                auto_decompress=False,
+            )
         return self._session
 
     def _timeout(self, read_s: float) -> aiohttp.ClientTimeout:

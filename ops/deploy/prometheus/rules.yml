@@ -386,7 +386,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|link|damage|scrub throughput"} == 1
+          zonegw_error{part!~"disk|dns|link|damage|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m
@@ -448,6 +448,14 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is wrong."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#clockwrong
+
+      - alert: DNSLookupsFailing
+        expr: raftreg_dns_names_failing > 0 or zonegw_dns_names_failing > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "DNS lookups of {{ $labels.instance }} are slow or fail."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#dnslookupsfailing
 
       - alert: ConnectionsLimited
         expr: |

@@ -373,6 +373,7 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
 
 @pytest.mark.slow
 async def test_a_gateway_whose_name_has_a_new_address_is_reached_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.wan.resolver.FRESH_WAIT_S", 30)  # no lookup counts as slow, however busy the machine
     hosts, genuine = {"b.invalid": "127.0.0.2"}, socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **kw: genuine(hosts.get(host, host), *rest, **kw))
     async with group(tmp_path, "ab") as zone:

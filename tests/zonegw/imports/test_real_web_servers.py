@@ -80,12 +80,12 @@ def test_a_proxy_gets_only_checked_addresses_and_listed_names(tmp_path, port, mo
 
         return uvloop.run(run(), loop_factory=Loop)
 
-    async def looked_up(host, port, family):
+    async def looked_up(host):
         if not has_dns:
             raise socket.gaierror
-        return socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
+        return ("127.0.0.1",)
 
-    monkeypatch.setattr(web_download, "_looked_up", looked_up)
+    monkeypatch.setattr(web_download._resolver, "resolve", looked_up)
     has_dns, log = True, (tmp_path / "tinyproxy.log").read_text
     with nginx(tmp_path, port, tls=scheme == "https"), tinyproxy(tmp_path) as proxy:
         monkeypatch.setenv(f"{scheme}_proxy", proxy)

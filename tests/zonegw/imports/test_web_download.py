@@ -3,14 +3,14 @@
 import asyncio
 import ipaddress
 import socket
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from threading import BoundedSemaphore, Event
+from threading import Event
 from typing import Any
 
 import pytest
 
 from raftreg.service.settings import read
+from raftreg.wan.resolver import Resolver, shared_resolver
 from tests.harness.gateway import until
 from zonegw.config.imports import ImportRules, WebRules
 from zonegw.config.limits import Limits
@@ -63,18 +63,18 @@ def test_a_public_url_is_allowed_by_default(uri: str) -> None:
 
 
 async def test_names_that_nobody_resolves_hold_up_other_imports_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keystone's name is resolved by the event loop."""
+    asked = []
     answers, genuine = Event(), socket.getaddrinfo
 
     def slow(host: str, *more: Any) -> Any:
         if host.endswith(".slow.example"):
+            asked.append(host)
             answers.wait()
             raise socket.gaierror("no answer")
         return genuine(host, *more)
 
-    monkeypatch.setattr(web_download, "_lookups", BoundedSemaphore(2))
+    monkeypatch.setattr(web_download, "_resolver", Resolver(names_max=2, serves_stale=False))
     monkeypatch.setattr(socket, "getaddrinfo", slow)
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     web = WebDownload(WebRules(), LIMITS)
 
     async def read(host: str) -> None:
@@ -82,15 +82,15 @@ async def test_names_that_nobody_resolves_hold_up_other_imports_only(monkeypatch
             pass
 
     imports = [asyncio.create_task(read(f"{n}.slow.example")) for n in range(2)]
-    await until(lambda: web_download._lookups._value == 0, "both lookups to begin")
+    await until(lambda: len(asked) == 2, "both lookups to begin")
     for one in imports:
         one.cancel()
     await asyncio.gather(*imports, return_exceptions=True)
     with pytest.raises(DataUnavailable, match="too many names"):
         await read("3.slow.example")
-    assert await asyncio.get_running_loop().getaddrinfo("localhost", 80)
+    assert await shared_resolver().resolve("localhost")
     answers.set()
-    await until(lambda: web_download._lookups._value == 2, "both lookups to end")
+    await until(lambda: web_download._resolver.lookup_counts["failed"] == 2, "both lookups to end")
     with pytest.raises(DataUnavailable, match="can't be fetched"):
         await read("4.slow.example")
 

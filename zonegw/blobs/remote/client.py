@@ -355,7 +355,7 @@ class _Connector(Connector):
     """Hands out only connections to gateways of one zone, and paces uploads."""
 
     def __init__(self, zone: str, context: ssl.SSLContext, paths: Paths, pacing: Pacing) -> None:
-        super().__init__(paths, limit=0, ssl=context)
+        super().__init__(paths, context, limit=0)
         self._pacing = pacing
         self._zone = zone
 

@@ -1,0 +1,97 @@
+"""Opens the outgoing connections of both programs and of the client.
+
+Names go through `raftreg.wan.resolver`, and TLS never falls back to an unverified context.
+"""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
+
+from raftreg.wan.resolver import shared_resolver
+
+Resolve = Callable[[str], Awaitable[Sequence[str]]]
+_Protocol = TypeVar("_Protocol", bound=asyncio.BaseProtocol)
+_Connection = TypeVar("_Connection")
+
+
+async def connect(factory: Callable[[], _Protocol], host: str, port: int, tls: ssl.SSLContext) -> _Protocol:
+    """Open a TLS connection, and return its protocol, which `factory` makes. Raises OSError."""
+    create = asyncio.get_running_loop().create_connection
+    protocol: _Protocol
+    _, protocol = await _try_addresses(host, partial(create, factory, port=port, ssl=tls, server_hostname=host))
+    return protocol
+
+
+async def open_streams(
+    host: str, port: int, tls: ssl.SSLContext | None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a connection as `asyncio.open_connection` does. Raises OSError."""
+    server_name = host if tls else None
+    return await _try_addresses(host, partial(asyncio.open_connection, port=port, ssl=tls, server_hostname=server_name))
+
+
+async def _try_addresses(host: str, connect_to: Callable[[str], Awaitable[_Connection]]) -> _Connection:
+    """Connect to the first address of `host` that accepts. If none does, raise the error of the preferred address."""
+    failures = []
+    for address in await shared_resolver().resolve(host):
+        try:
+            return await connect_to(address)
+        except ssl.SSLError:
+            raise
+        except OSError as error:
+            failures.append(error)
+    try:
+        raise failures[0]
+    finally:
+        failures.clear()  # the tracebacks refer to this frame, and a dead peer is dialled ten times a second
+
+
+class HttpConnector(aiohttp.TCPConnector):
+    """The connector of all HTTP clients, with the other options of aiohttp's.
+
+    HTTPS uses the context `tls`. Without one, the server needs a certificate for its host name from an authority of
+    the system. `resolve` replaces the shared resolver.
+    """
+
+    def __init__(self, tls: ssl.SSLContext | None, *, resolve: Resolve | None = None, **options: Any) -> None:
+        resolver = _AiohttpResolver(resolve or shared_resolver().resolve)
+        super().__init__(ssl=True, resolver=resolver, use_dns_cache=False, **options)
+        self._tls = tls
+
+    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
+        # aiohttp turns verification off if a context is no instance of `ssl.SSLContext`, and gevent and eventlet
+        # replace that class. So aiohttp's own choice never sees our context.
+        if self._tls and req.is_ssl():
+            return self._tls
+        return super()._get_ssl_context(req)
+
+
+class _AiohttpResolver(AbstractResolver):
+    """Adapts a function that resolves names to aiohttp's interface."""
+
+    def __init__(self, resolve: Resolve) -> None:
+        self._resolve = resolve
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[ResolveResult]:
+        return [
+            ResolveResult(
+                hostname=host,
+                host=address,
+                port=port,
+                family=socket.AF_INET6 if ":" in address else socket.AF_INET,
+                proto=socket.IPPROTO_TCP,
+                flags=socket.AI_NUMERICHOST,
+            )
+            for address in await self._resolve(host)
+        ]
+
+    async def close(self) -> None:
+        pass

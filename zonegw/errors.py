@@ -211,7 +211,7 @@ class StorageFull(GatewayError):
 
 
 class OutcomeUnknown(GatewayError):
-    """The write is queued, but the registry did not respond in time; or the leader of a group changed during it."""
+    """The write may take effect: the registry or the disk did not respond in time, or a group's leader changed."""
 
     code = "outcome_unknown"
     http_status = 504

@@ -239,6 +239,10 @@ CASES: list[tuple[str, Case]] = [
     ("GatewayDiskHangs", Case(
         G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],
     )),
+    ("DataStoreFailing", Case(
+        G | {"part": "store s3"}, ['g zonegw_error{part="store s3"} 1'], ['g zonegw_error{part="shared stores"} 1'],
+    )),
+    ("GatewayError", Case(G, [], ['g zonegw_error{part="store s3"} 1'])),
     ("NotificationsStuck", Case(
         {"zone": "ams"}, ["g zonegw_notifications_oldest_seconds 400"],
         ["g zonegw_notifications_oldest_seconds 30; g zonegw_notifications_dropped_total 5"],

@@ -55,7 +55,7 @@ class OwnStores:
         # Files first: they answer without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
         self._part_memory = PartMemory(config.limits, config.data_dir)
-        self.checks = StoreChecks(made.values(), config.limits)
+        self.checks = StoreChecks(self._stores.values(), config.limits)
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
         # The same for reads that contradict the catalogue. Only these have the stores without files asked again.
@@ -325,7 +325,7 @@ class OwnStores:
         return True
 
     async def watch(self) -> None:
-        """Measure the free space of the stores that have files, and check the others; never returns."""
+        """Measure the free space of the stores that have files, and check all stores. Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.checks.run())
             for store in self.files():

@@ -277,9 +277,11 @@ class LocalStore(Store):
         self._under_way.waiters.append(future)
         return future
 
+    def commit_age_s(self) -> float:
+        return 0.0 if self._under_way is None else time.perf_counter() - self._under_way.began
+
     def hanging(self) -> str | None:
-        commit = self._under_way
-        if commit is None or (for_s := time.perf_counter() - commit.began) <= COMMIT_HEALTHY_MAX_S:
+        if (for_s := self.commit_age_s()) <= COMMIT_HEALTHY_MAX_S:
             return None
         return f"this gateway's disk has not finished a commit for {for_s:.0f} s"
 
@@ -348,6 +350,8 @@ class LocalStore(Store):
         """In the thread: commit `txn`, and return the next write transaction."""
         try:
             txn.commit()
+            # A command that was killed while `reading` keeps its reader slot, which stops LMDB from reusing pages.
+            self.env.reader_check()
             return self.env.begin(write=True)
         except BaseException as error:
             end_process(f"the metadata store can't be written: {error}", EXIT_STORAGE)
@@ -359,6 +363,9 @@ class LocalStore(Store):
         self._write_txn()
         self._under_way = None
         self._end_committed()
+        # Beginning a view writes to LMDB's mapped lock file, which stops the whole process if the file system hangs.
+        # It has just completed a commit, so this is the safest moment.
+        self.committed()
         for waiter in commit.waiters:
             if not waiter.done():
                 waiter.set_result(None)

@@ -223,6 +223,10 @@ class Store(ABC):
         keep their order, and `durable` covers them. An error of a call that had to wait is only logged."""
         write()
 
+    def commit_age_s(self) -> float:
+        """For how long the commit that suspends writers has been running; 0 without such a commit."""
+        return 0.0
+
     def hanging(self) -> str | None:
         """Why a commit counts as hanging."""
         return None

@@ -32,6 +32,7 @@ from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
 from zonegw.gateway.machine import Machine
 from zonegw.gateway.role import Role
+from zonegw.gateway.write_deadline import WriteDeadline
 from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
 from zonegw.operators.conversion import ConversionHandlers
@@ -169,6 +170,7 @@ class Listeners:
 def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:
     """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not. With a
     `zone`, they refuse once it is retired: that may be the commit for which they have waited."""
+    deadline = WriteDeadline(store)
 
     def writing(route: web.RouteDef) -> web.RouteDef:
         handler = cast("Handler", route.handler)
@@ -184,7 +186,7 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
 
         async def handle(request: web.Request) -> web.StreamResponse:
             await store.check_commits()  # writes that wait for a hanging disk would take all places from reads
-            return await store.writer(answer, request)
+            return await deadline.respond(request, store.writer(answer, request))
 
         return web.route(route.method, route.path, handle, **route.kwargs)
 

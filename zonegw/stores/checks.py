@@ -1,4 +1,4 @@
-"""Checks this zone's remote stores, so that the status names a wrong setting before an upload meets it."""
+"""Checks this zone's data stores, so that the status names a store that refuses writes, and the reason."""
 
 import asyncio
 import logging

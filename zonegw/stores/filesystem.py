@@ -9,8 +9,10 @@ the file system itself (`disk`).
 import asyncio
 import errno
 import logging
+import os
 import re
 import shutil
+import tempfile
 import threading
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -51,6 +53,7 @@ _MEASURING_SHARE = 0.002
 _DRAFT, _DRAFT_MAX_S = ".draft", 86_400
 # How a directory fails that is not mounted, or whose server restarts.
 _AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
+_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 # A deduplicating store frees space only with its next garbage collection.
 _FREEING_LOOKS, _FREEING_LOOK_S = 100, 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
@@ -92,6 +95,9 @@ class FilesystemStore:
         self._limits = limits or Limits()
         self.disk = Disk(f"data store {name}", self._limits)
         self._probes = self.disk.lane()
+        # A check syncs, which on a busy disk takes longer than a probe may wait.
+        self._checks = self.disk.lane()
+        self.recheck = asyncio.Event()
         # Whether the directory is not the one that was used before: its file system may not be mounted.
         self.is_absent = False
         self._make_room: Callable[[int, int], None] = lambda _device, _size: None
@@ -317,11 +323,15 @@ class FilesystemStore:
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
-        """Turn errors of the disk into those of the gateway."""
+        """Turn errors of the disk into those of the gateway, and request a check of the store."""
         try:
             yield
+        except DiskHangs:
+            self.recheck.set()
+            raise
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            self.recheck.set()
+            if error.errno in _FULL:
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
             if error.errno in _AWAY:
                 raise StoreAway(f"data store {self.name} can't be used now", cause=error) from error
@@ -434,6 +444,29 @@ class FilesystemStore:
             self._count(-size)
         fsync_directory(path.parent)
 
+    async def check(self) -> None:
+        """Write and sync a temporary file, and raise DataUnavailable if the file system refuses that.
+
+        A full or unmounted disk passes, because the status has other errors for these.
+        """
+        if self.is_absent:
+            return
+        try:
+            await self.disk.call(self._write_probe, lane=self._checks, max_s=self._limits.file_sync_max_s)
+        except OSError as error:
+            if error.errno not in _FULL:
+                cause = f"{self._incoming}: {error.strerror}"
+                raise DataUnavailable(f"store {self.name} refuses writes", cause=cause) from error
+
+    def _write_probe(self) -> None:
+        with tempfile.TemporaryFile(dir=self._incoming, suffix=_DRAFT, buffering=0) as probe:
+            probe.write(b"?")
+            os.fsync(probe.fileno())
+
+    async def space_kept(self) -> str | None:
+        """None, because deleting a file frees its space."""
+        return None
+
     async def reachable(self) -> bool:
         try:
             async with asyncio.timeout(self._limits.store_probe_max_s):
@@ -445,7 +478,7 @@ class FilesystemStore:
         return {"data_dir": str(self.directory), "used_bytes": self.used_bytes}
 
     async def close(self) -> None:
-        for lane in (self.disk.shared, self.disk.writes, self.disk.syncs, self._probes):
+        for lane in (self.disk.shared, self.disk.writes, self.disk.syncs, self._probes, self._checks):
             lane.end()
 
 

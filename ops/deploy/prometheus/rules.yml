@@ -314,6 +314,14 @@ groups:
           summary: "The disk of gateway {{ $labels.instance }} of zone {{ $labels.zone }} hangs."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydiskhangs
 
+      - alert: DataStoreFailing
+        expr: zonegw_error{part=~"store .+"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} can't use its {{ $labels.part }}."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#datastorefailing
+
       - alert: ImageDataDamaged
         expr: zonegw_data_damaged > 0 or delta(zonegw_data_damage_found[1d]) > 0
         for: 1m
@@ -386,7 +394,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|dns|link|damage|scrub throughput"} == 1
+          zonegw_error{part!~"disk|dns|link|damage|store .+|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

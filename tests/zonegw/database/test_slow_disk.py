@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from itertools import groupby
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from zonegw.database import local_store
 from zonegw.database.local_store import EXIT_STORAGE, LocalStore
 from zonegw.database.store import u64
 from zonegw.errors import StorageFull
+from zonegw.gateway import write_deadline
 from zonegw.stores.interface import mint_key
 
 BLOB = b"data" * 1000
@@ -82,6 +83,8 @@ async def slow(store: LocalStore) -> AsyncIterator[Disk]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(local_store, "COMMIT_WAIT_MAX_S", 0)
         patch.setattr(local_store, "COMMIT_HEALTHY_MAX_S", math.inf)
+        patch.setattr(write_deadline, "COMMIT_OVERDUE_S", math.inf)
+        patch.setattr(write_deadline, "POLL_INTERVAL_S", 0.01)
         patch.setattr(store, "_write_out", disk.write_out)
         try:
             yield disk
@@ -260,6 +263,63 @@ async def test_a_gateway_whose_disk_hangs_is_not_healthy_and_takes_no_more_write
     assert await zone.status("GET", "/healthcheck") == 200
 
 
+async def test_an_upload_whose_commit_hangs_has_an_unknown_outcome_and_keeps_its_data(zone: Zone) -> None:
+    image = await zone.create(**FORMATS)
+    store = zone.gateway.machine.store
+
+    def is_active_on_disk() -> bool:
+        with store.env.begin() as txn:
+            found = zone.gateway.db.catalogue.get(local_store._LocalTxn(txn, store._dbs, print), image["id"])
+        return found is not None and found["status"] == "active"
+
+    async with slow(store) as disk:
+        uploading = asyncio.create_task(zone.status("PUT", image["file"], data=BLOB))
+        await disk.holds()
+        while not is_active_on_disk():
+            held = disk.begun
+            disk.allow(held)
+            await until(lambda: disk.begun > held, "the next commit")  # noqa: B023
+        write_deadline.COMMIT_OVERDUE_S = 0  # `slow` restores it
+        assert await uploading == 504
+    await zone.seen(image, status="active")
+    assert await zone.rename(image, "later") == 200
+    assert await zone.data(image) == BLOB
+    assert store.committed().count("garbage") == 0
+
+
+async def test_an_upload_that_a_hanging_commit_interrupts_is_discarded_and_can_be_repeated(zone: Zone) -> None:
+    image = await zone.create(**FORMATS)
+    store = zone.gateway.machine.store
+    reader, writer = await asyncio.open_connection(*zone.gateway.address)
+    head = (
+        f"PUT {image['file']} HTTP/1.1\r\nHost: gateway\r\nX-Auth-Token: {zone.tokens['alice']}\r\n"
+        "Content-Type: application/octet-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+    )
+    chunk = b"4\r\ndata\r\n"
+
+    async def status_after(earlier: str) -> Any:
+        async with asyncio.timeout(WAIT_S):
+            while (shown := (await zone.get(image["self"]))["status"]) == earlier:
+                await iterations()
+        return shown
+
+    with closing(writer):
+        writer.write(head.encode() + chunk)
+        assert await status_after("queued") == "saving"
+        async with slow(store) as disk:
+            await hold(store, disk)
+            writer.write(chunk)
+            write_deadline.COMMIT_OVERDUE_S = 0  # `slow` restores it
+            assert b" 504 " in await reader.readline()
+            # If the gateway discarded this chunk and kept the connection, the image could get data with a gap.
+            writer.write(chunk)
+            await zone.get("/v2/images")
+        writer.write(b"0\r\n\r\n")
+        assert await status_after("saving") == "queued"
+    await zone.upload(image, BLOB)
+    assert await zone.data(image) == BLOB
+
+
 async def test_usage_changes_with_the_commit(zone: Zone) -> None:
     image = await zone.create(**FORMATS)
     assert await stage(zone, image, bytes(2 << 20)) == 204
@@ -359,6 +419,13 @@ async def test_writers_that_waited_share_the_next_commit(store: LocalStore) -> N
         assert not any(other.done() for other in others)
     await asyncio.gather(*others)
     assert (seen, disk.finished) == ([1, 4, 4, 4], 2)
+
+
+def test_a_read_between_commits_does_not_write_to_the_lock_file(store: LocalStore) -> None:
+    put(store, b"key")
+    reader_table = store.env.readers()
+    assert store.committed().count("queue") == 1
+    assert store.env.readers() == reader_table
 
 
 async def test_a_cancelled_writer_cleans_up_after_the_commit(store: LocalStore) -> None:

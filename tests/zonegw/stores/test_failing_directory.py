@@ -1,0 +1,33 @@
+"""A directory that refuses image data shows in the status and the metrics until it works again."""
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.harness.gateway import FORMATS, running, seed_block, until
+from zonegw.stores import checks
+
+
+@pytest.mark.parametrize(("call", "number"), [("open", errno.EROFS), ("open", errno.EACCES), ("fsync", errno.EIO)])
+async def test_a_store_that_refuses_writes_is_reported_until_it_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, number: int
+) -> None:
+    def fail(*_arguments: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(checks, "FAILING_EVERY_S", 0.01)
+    seed_block(tmp_path, 1, 100)
+    async with running(tmp_path) as zone:
+        status = zone.gateway.status
+        await zone.create_active(b"before")
+        image = await zone.create(**FORMATS)
+        with monkeypatch.context() as broken:
+            broken.setattr(os, call, fail)
+            assert await zone.status("PUT", image["file"], data=b"data") == 503
+            await until(lambda: "store default" in status.gauges()["error"], "the error")
+            assert os.strerror(number) in status.document()["errors"]["store default"]
+            assert await zone.status("GET", "/healthcheck") == 200
+        await until(lambda: "store default" not in status.gauges()["error"], "the error to clear without an upload")
+        await zone.create_active(b"after")

@@ -43,6 +43,8 @@ class FileWriter:
         self._last: Call[None] | None = None
         self._syncing: Call[None] | None = None
         self._unsynced_bytes = 0
+        # The temporary file, if `discard` could not delete it.
+        self.leftover: Path | None = None
 
     async def open(self) -> None:
         self._last = self._disk.start(self._open, lane=self._disk.writes)
@@ -127,6 +129,8 @@ class FileWriter:
                 self._made.unlink(missing_ok=True)
         except OSError as error:
             logger.error("%s is left of a failed upload and can't be removed: %s", self._made, error)
+            if self._made == self._path:
+                self.leftover = self._path
         then()
 
     def _close(self) -> None:

@@ -106,6 +106,8 @@ class FilesystemStore:
         self._writing: set[str] = set()
         # Keys of failed writes whose files are yet to be removed.
         self._discarding: set[str] = set()
+        # Temporary files that the file system refused to delete. Each blocks further writes of its key.
+        self._leftovers: set[Path] = set()
         self._counting = threading.Lock()
         self._incoming.mkdir(parents=True, exist_ok=True)
         for leftover in () if is_shared else self._incoming.iterdir():
@@ -314,8 +316,14 @@ class FilesystemStore:
 
     async def _discard(self, key: str, writer: FileWriter, reason: BaseException) -> None:
         """Remove what a failed write has left. If the disk hangs, that happens when it is back."""
+
+        def removal_ended() -> None:
+            if writer.leftover is not None:
+                self._leftovers.add(writer.leftover)
+            self._discarding.discard(key)
+
         self._discarding.add(key)
-        removal = writer.discard(then=partial(self._discarding.discard, key))
+        removal = writer.discard(then=removal_ended)
         if not isinstance(reason, DiskHangs):
             is_stopping = not isinstance(reason, Exception)
             wait_s = self._limits.store_probe_max_s if is_stopping else self._limits.file_call_max_s
@@ -447,16 +455,23 @@ class FilesystemStore:
     async def check(self) -> None:
         """Write and sync a temporary file, and raise DataUnavailable if the file system refuses that.
 
-        A full or unmounted disk passes, because the status has other errors for these.
+        A full or unmounted disk passes, because the status has other errors for these. The check also deletes what
+        failed writes had to leave.
         """
         if self.is_absent:
             return
         try:
-            await self.disk.call(self._write_probe, lane=self._checks, max_s=self._limits.file_sync_max_s)
+            for step in (self._remove_leftovers, self._write_probe):
+                await self.disk.call(step, lane=self._checks, max_s=self._limits.file_sync_max_s)
         except OSError as error:
             if error.errno not in _FULL:
                 cause = f"{self._incoming}: {error.strerror}"
                 raise DataUnavailable(f"store {self.name} refuses writes", cause=cause) from error
+
+    def _remove_leftovers(self) -> None:
+        for leftover in self._leftovers.copy():
+            leftover.unlink(missing_ok=True)
+            self._leftovers.discard(leftover)
 
     def _write_probe(self) -> None:
         with tempfile.TemporaryFile(dir=self._incoming, suffix=_DRAFT, buffering=0) as probe:

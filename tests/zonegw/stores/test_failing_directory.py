@@ -7,7 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.harness.gateway import FORMATS, running, seed_block, until
+from tests.zonegw.stores.test_contract import pieces
+from zonegw.errors import DataUnavailable
 from zonegw.stores import checks
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.interface import mint_key
 
 
 @pytest.mark.parametrize(("call", "number"), [("open", errno.EROFS), ("open", errno.EACCES), ("fsync", errno.EIO)])
@@ -31,3 +35,21 @@ async def test_a_store_that_refuses_writes_is_reported_until_it_works(
             assert await zone.status("GET", "/healthcheck") == 200
         await until(lambda: "store default" not in status.gauges()["error"], "the error to clear without an upload")
         await zone.create_active(b"after")
+
+
+async def test_a_write_during_which_the_store_became_read_only_can_be_repeated_after_a_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_arguments: object) -> None:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+    store = FilesystemStore(tmp_path, max_bytes=1000, disk_reserve_bytes=0, chunk_bytes=1000)
+    key = mint_key()
+    with monkeypatch.context() as read_only:
+        read_only.setattr(os, "rename", refuse)
+        read_only.setattr(os, "unlink", refuse)
+        with pytest.raises(DataUnavailable):
+            await store.write(key, pieces(b"data"))
+    await store.check()
+    assert (await store.write(key, pieces(b"data"))).size == 4
+    await store.close()

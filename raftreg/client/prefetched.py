@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Self
 
 from raftreg import errors
+from raftreg.service import unpatched
 from raftreg.state.commands import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
 
 RESERVE = 10_000
@@ -28,7 +28,7 @@ class PrefetchedIds:
             raise errors.BadRequest(f"reserve={reserve!r} must be a whole number from 1 to {BLOCK_SIZE_MAX}")
         self._allocate, self._reserve = allocate, reserve
         self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
-        self._lock = threading.Lock()
+        self._lock = unpatched.new_lock()
         self._ranges: deque[range] = deque()
         self._request: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None

@@ -113,6 +113,8 @@ class Requests:
     don't interrupt a transfer that makes progress. `attempt_s` is how long the first attempt may be idle, and
     `connect_s` the timeout of a connection; both always grow with the round trip.
 
+    `ssl` is the context for HTTPS. Without it, a server needs a certificate from an authority of the system.
+
     `headers` are sent with every request. `learnt` is a file that stores the endpoints that the registry reports.
     `also` are further URLs at which its voters may be. With `spares_leader`, requests that any peer can serve go to
     followers and observers.

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import functools
 import inspect
 import os
-import selectors
-import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
@@ -19,60 +15,44 @@ from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.client.configured import Urls, client_options
 from raftreg.client.prefetched import RESERVE, PrefetchedIds
+from raftreg.service import unpatched
+from raftreg.service.loop_thread import LoopStopped, LoopThread
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
 
-_CLOSE_S = 5.0  # how long `close` and the end of the program wait for the thread
-
 
 class _Worker:
-    """The thread of one client in one process.
-
-    A forked child must leave its copy alone: closing that would end the parent's TLS connections.
-    """
+    """The `Client` and the thread of one `SyncClient` in one process."""
 
     def __init__(self, client: Client) -> None:
-        self.client, self._pid = client, os.getpid()
-        # Unlike epoll, poll has no state in the kernel that a child would share.
-        self._loop = asyncio.SelectorEventLoop(selectors.PollSelector())
-        self._lock, self._is_stopped = threading.RLock(), False
-        self._thread = threading.Thread(target=self._run, name="raftreg client", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:  # which cancels the remaining calls
-            self._loop.run_forever()
-            runner.run(self.client.close())
+        self.client = client
+        try:
+            self.thread = LoopThread(client.close)
+        except unpatched.InterpreterExiting:
+            raise RuntimeError(
+                "this Python version can't start the client's thread while the program exits: "
+                "make the client's first call before the atexit handlers run"
+            ) from None
 
     def call(self, function: Callable[[], Awaitable[_Result]]) -> _Result:
-        async def run() -> _Result:
-            return await function()
-
-        if os.getpid() != self._pid:
-            raise RuntimeError("this client or iterator belongs to the parent process: create a new one after fork")
-        if threading.current_thread() is self._thread:
+        self._check_process()
+        if self.thread.is_current:
             raise RuntimeError("a callback can't use the client that calls it: use a second client")
-        with self._lock:
-            if self._is_stopped:
-                raise RuntimeError("the client is closed: create a new one")
-            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+        if self.thread.is_stopped:
+            raise RuntimeError("the client is closed: create a new one")
         try:
-            return future.result()
-        except concurrent.futures.CancelledError:
+            return self.thread.call(function)
+        except LoopStopped:
             raise errors.OutcomeUnknown("the client was closed during the call") from None
         finally:
-            future.cancel()  # after Ctrl-C
+            self._check_process()  # a waiting green thread survives a fork, and must not return the parent's IDs
 
-    def stop(self) -> None:
-        if os.getpid() != self._pid:
-            return
-        with self._lock:
-            if not self._is_stopped:
-                self._is_stopped = True
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:  # garbage collection runs in any thread
-            self._thread.join(_CLOSE_S)
+    def _check_process(self) -> None:
+        if self.thread.is_inherited:
+            raise RuntimeError(
+                "this call, client or iterator belongs to the parent process: create a new one after fork"
+            )
 
 
 def _blocking(
@@ -105,8 +85,9 @@ def _iterating(
 class SyncClient:
     """The blocking client of one registry, with the arguments and the methods of `Client`.
 
-    Threads may share it. After `fork`, the child opens connections of its own. Ctrl-C cancels a call; a write may
-    still be applied. The client is closed by `close`, by `with`, or when the program ends.
+    Threads may share it, also green threads of gevent or eventlet. After `fork`, the child opens connections of its
+    own. Ctrl-C cancels a call; a write may still be applied. The client is closed by `close`, by `with`, or when the
+    program ends, after its `atexit` handlers.
     """
 
     def __init__(self, endpoints: Urls, **options: Any) -> None:
@@ -133,7 +114,7 @@ class SyncClient:
         with _process.lock:
             self._is_closed = True
         if (worker := self._workers.get(_process)) is not None:
-            worker.stop()
+            worker.thread.close()
 
     def prefetch_ids(self, reserve: int = RESERVE) -> SyncPrefetchedIds:
         """Return an iterator of IDs that keeps `reserve` IDs on hand for an outage; see `Client.prefetch_ids`."""
@@ -147,7 +128,8 @@ class SyncClient:
                 client = self._new_client()
                 client.cluster = self._cluster  # a child refuses what its parent would refuse
                 self._workers[_process] = _Worker(client)
-                weakref.finalize(self, self._workers[_process].stop)
+                finalizer = weakref.finalize(self, self._workers[_process].thread.stop)
+                finalizer.atexit = False  # the program's own atexit handlers may still use the client
             return self._workers[_process]
 
     # Type checkers know the signatures of these methods. The loop below adds all others.
@@ -205,7 +187,7 @@ class _Process:
     """Identifies this process. Its ID can't: a descendant may get the ID of an ancestor that has ended."""
 
     def __init__(self) -> None:
-        self.lock = threading.RLock()
+        self.lock = unpatched.original("_thread", "RLock")()
 
 
 def _forked() -> None:

@@ -32,13 +32,13 @@ def new_lock() -> LockType:
     return lock
 
 
-def start_thread(run: Callable[[], None]) -> int:
-    """Start a native thread that doesn't delay the program's exit, and return its ID.
+def start_thread(run: Callable[[], None]) -> None:
+    """Start a native thread that doesn't delay the program's exit.
 
     Raises InterpreterExiting, or RuntimeError if the system has no more threads.
     """
     try:
-        return int(original("_thread", "start_new_thread")(run, ()))
+        original("_thread", "start_new_thread")(run, ())
     except RuntimeError as error:
         if "shutdown" in str(error):
             raise InterpreterExiting(str(error)) from None

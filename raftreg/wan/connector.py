@@ -17,6 +17,7 @@ from aiohttp.client_proto import ResponseHandler
 from aiohttp.connector import Connection
 from yarl import URL
 
+from raftreg.service import unpatched
 from raftreg.wan import tcp
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
@@ -78,7 +79,7 @@ class _Dial:
         dial = _DIAL.get()
         if dial._resolved_at is None:
             dial._resolved_at = dial._loop.time()
-        dial._sockets.append(socket.socket(*address[:3]))
+        dial._sockets.append(unpatched.original("socket", "socket")(*address[:3]))
         return dial._sockets[-1]
 
     @property

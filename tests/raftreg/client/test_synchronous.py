@@ -4,7 +4,6 @@ import asyncio
 import subprocess
 import sys
 import textwrap
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, islice
 
@@ -92,13 +91,14 @@ async def test_close_ends_running_calls_and_the_thread():
         client = SyncClient([url], deadline_s=60, attempt_s=60)
         call = asyncio.create_task(asyncio.to_thread(client.allocate_ids))
         writer = await connected.get()
+        loop = client._worker().client._loop
         await asyncio.to_thread(client.close)
         writer.close()
     with pytest.raises(errors.OutcomeUnknown):
         await call
     with pytest.raises(RuntimeError, match="is closed"):
         client.status()
-    assert "raftreg client" not in [thread.name for thread in threading.enumerate()]
+    assert loop.is_closed()
 
 
 @pytest.mark.slow
@@ -136,6 +136,24 @@ async def test_the_client_works_after_ctrl_c(cluster):
         """,
     )
     assert printed == "(1, 1)\n"
+
+
+async def test_a_client_that_is_dropped_ends_its_thread(cluster):
+    client = SyncClient.from_config(cluster.directory)
+    await asyncio.to_thread(client.status)
+    loop = client._worker().client._loop
+    del client
+    await until(loop.is_closed, "the thread's end")
+
+
+def test_a_first_call_that_can_start_no_thread_at_exit_says_why(monkeypatch):
+    def refuse(*_arguments):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("_thread.start_new_thread", refuse)
+        with pytest.raises(RuntimeError, match="first call before the atexit handlers"):
+            SyncClient(["127.0.0.1:1"]).status()
 
 
 async def test_a_second_event_loop_is_refused_with_advice(client):

@@ -84,6 +84,14 @@ def away(*directories):
             directory.with_name("away").rename(directory)
 
 
+@contextlib.asynccontextmanager
+async def store_outage(zone):
+    """Take the data store away. Afterwards the gateway knows that it is back, even if a check had found it missing."""
+    with away(zone.gateway.blobs.own_stores.local.directory):
+        yield
+    await zone.gateway.copies.lost_data.check()
+
+
 def a_disk(rng):
     """Disks have runs of zeros, and blocks that repeat."""
     block = rng.randbytes(rng.choice([512, 4096, HEAD_BYTES]))
@@ -98,7 +106,6 @@ async def test_after_any_failure_and_from_any_offset_the_image_is_whole_or_not_a
     rng, cases, whole = random.Random(f"{SEED} {part}"), [], 0
     nova = create_token(tmp_path / "tokens.json", user="nova", project="demo", roles=["member", "service"])
     async with running(tmp_path, upload_wait_max_s=0.001, image_max_bytes=len(DATA) - 1) as zone:
-        store = tmp_path / "data" / "data"
         for reason in ["connection", "connection", "store", "limit"] * 8:
             data, chunked, verb = a_disk(rng), rng.random() < 0.7, rng.choice(["file", "file", "stage"])
             disk_format = "qcow2" if data.startswith(QCOW2) else "raw"
@@ -111,7 +118,7 @@ async def test_after_any_failure_and_from_any_offset_the_image_is_whole_or_not_a
                     await becomes(zone, image, "saving", "uploading")
                 await becomes(zone, image, "queued")
             else:
-                with away(store) if reason == "store" else contextlib.nullcontext():
+                async with store_outage(zone) if reason == "store" else contextlib.nullcontext():
                     status, text = await send(zone, image, data, chunked=chunked, verb=verb, headers=service)
                 assert status in (413, 503), text
             cases.append((image, data, chunked, verb, service))
@@ -166,8 +173,9 @@ async def test_a_second_file_that_fails_is_remembered_too(tmp_path, chunked):
     async with running(tmp_path, upload_wait_max_s=0.001) as zone:
         for first in (b"", b"small"):
             image = await zone.create(**FORMATS)
-            with away(tmp_path / "data" / "data"):
+            async with store_outage(zone):
                 assert (await send(zone, image, first, chunked=False))[0] == 503
+                await zone.gateway.copies.lost_data.check()
                 assert (await send(zone, image, DATA, chunked=chunked))[0] == 503
             assert (await send(zone, image, DATA[512:], chunked=chunked))[0] == 409
 
@@ -181,7 +189,7 @@ async def test_the_images_api_v1_refuses_a_rest_too(tmp_path):
     async with running(tmp_path, upload_wait_max_s=0.001) as zone:
         await zone.create(**FORMATS)
         put = partial(zone.status, "PUT", "/v1/images/1", headers=OCTETS)
-        with away(tmp_path / "data" / "data"):
+        async with store_outage(zone):
             assert await put(data=stream(DATA)) == 503
         assert await put(data=stream(DATA[512:])) == 409
         assert await put(data=stream(DATA[512:]), headers=OCTETS | {"x-image-meta-size": str(len(DATA) - 512)}) == 200
@@ -213,7 +221,7 @@ async def test_a_length_of_0_is_refused_where_a_proxy_may_have_given_it_to_a_ret
             assert (await send(zone, image, b"", chunked=False, headers=headers))[0] == 400
         for chunked in (True, False):
             image = await zone.create(**FORMATS)
-            with away(tmp_path / "data" / "data"):
+            async with store_outage(zone):
                 assert (await send(zone, image, DATA, chunked=chunked))[0] == 503
             assert (await send(zone, image, b"", chunked=False))[0] == 409
 

@@ -134,7 +134,7 @@ class Limits(ListenerLimits):
     log_keep_entries: Count = 20_000
     """Entries kept before the snapshot, so that a peer that was unreachable for a short time needs no snapshot."""
     log_keep_bytes: Count = 64 * MIB
-    """Bytes of log kept before the snapshot, as with `log_keep_entries`. The log can grow to twice these amounts."""
+    """Bytes of log kept before the snapshot, as with `log_keep_entries`. The log can grow to twice this size."""
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
     (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB. At least three times
@@ -148,8 +148,8 @@ class Limits(ListenerLimits):
     """Size of the LMDB map. It is sparse and far above the soft limit, since a map that is full during apply stops the
     peer. If unset, it is the largest of the default, the size of the disk, and twice the soft limit."""
     disk_reserve_bytes: Count = 256 * MIB
-    """Free disk space below which the registry refuses writes that add data. Deletes, compaction and entries under way
-    still fit."""
+    """Free disk space below which a voter counts as full. Without a majority of other voters, the registry then refuses
+    writes that add data. Deletes, compaction and entries under way still fit."""
 
     # Snapshots.
     snapshot_chunk_bytes: Count = 256 * KIB

@@ -59,7 +59,7 @@ from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
 from raftreg.storage.empty_disk import permit_file
-from raftreg.storage.errors import StoreError
+from raftreg.storage.errors import StoreError, full_disk
 from raftreg.storage.program import REGISTRY
 from raftreg.upgraded_store import UpgradedStore
 from raftreg.wan.resolver import shared_resolver
@@ -72,6 +72,9 @@ def run(config: PeerConfig) -> int:
     raise_open_files_limit()
     if config.declared:
         config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # Otherwise each restart by the supervisor would draw requests, and perhaps a snapshot, only to end again.
+    if problem := full_disk(config.data_dir):
+        raise StoreError(problem)
     with only_server(config.data_dir):
         return uvloop.run(_serve(config), loop_factory=Loop)
 
@@ -101,6 +104,7 @@ async def _serve(config: PeerConfig) -> int:
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
         garbage.spare_long_lived()
+        garbage.collect_periodically()
         service_manager.ready(f"{config.name} listens on {config.api_listen}")
         await stop.wait()
         service_manager.stopping()

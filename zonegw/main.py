@@ -105,6 +105,7 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
         garbage.spare_long_lived()
+        garbage.collect_periodically()
         service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())
         reloading = asyncio.create_task(_reload_when(hung_up, running, load or (lambda: config)))

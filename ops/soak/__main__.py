@@ -18,6 +18,7 @@ from ops.soak.outcome import Outcome
 from ops.soak.runs import (
     ansible,
     containers,
+    drains,
     feed,
     first_hour,
     fuzz,
@@ -75,6 +76,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
     "links": links.run,
+    "drains": drains.run,
     "voters": voters.run,
     "fuzz": fuzz.run,
 }
@@ -85,6 +87,7 @@ LONG_RUN_MAX_S = {
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
     "upgrade-zones": 1200.0, "ansible": 5400.0, "rollout": 1200.0, "containers": 3600.0, "links": 3600.0,
+    "drains": 1800.0,
 }  # fmt: skip
 
 

@@ -1,8 +1,8 @@
 """The pulse: a thread that tells the other voters that this one lives, while its event loop is too busy for a tick.
 
-With hundreds of transfers, one iteration of a gateway's event loop can take longer than an election timeout. The thread
-has a connection of its own to each linked voter. A process that is paused, dead or cut off has no pulse, and is
-replaced as quickly as without one.
+With hundreds of transfers at a gateway, or many draining zones at the registry, one iteration of the event loop can
+take longer than an election timeout. The thread has a connection of its own to each linked voter. A process that is
+paused, dead or partitioned has no pulse, and is replaced as quickly as without one.
 
 A pulse only postpones timeouts. It acknowledges nothing and confirms no read, so safety does not depend on it.
 """

@@ -14,12 +14,16 @@ from weakref import WeakValueDictionary
 
 from aiohttp import web
 
+from raftreg.listeners.turns import Turns
+
 Decoded = TypeVar("Decoded")
 
 # Smaller bodies take less time than the rest of a request.
 _SMALL_BYTES = 16 * 1024
 # How much longer than a body took others have the event loop before the next one of the same caller.
 _PAUSE = 4
+# Of all callers, in one iteration of the event loop. After an outage, every zone sends its batches at the same moment.
+BODIES_AT_ONCE = 4
 
 
 def arrived(request: web.Request) -> bytes | None:
@@ -36,6 +40,7 @@ class Decoding:
 
     def __init__(self) -> None:
         self._places: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._turns = Turns(BODIES_AT_ONCE)
 
     async def decoded(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
         """Decode a body when it is the caller's turn. Raises what `decode` raises."""
@@ -43,6 +48,11 @@ class Decoding:
             return decode(body)
         place = self._places.setdefault(caller, asyncio.Lock())
         await place.acquire()
+        try:
+            await self._turns.begin("all callers")
+        except asyncio.CancelledError:
+            place.release()
+            raise
         began = time.thread_time()
         try:
             return decode(body)

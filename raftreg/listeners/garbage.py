@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
+import time
 
 # Growth in objects that starts a search. With Python's 700 or 2,000, every wave of connections and every large page
 # starts one, which takes up to 20 ms and finds nothing.
@@ -12,6 +14,10 @@ _SEARCHES_BEFORE_OLDER = 3
 # Python counts objects, not their size. But the few of an upload that was cut off, or of a format inspector, are cycles
 # that keep megabytes. So all objects are searched after this much data.
 TAKEN_MAX_BYTES = 256 << 20
+# A closed TLS connection is such a cycle too, with 256 KiB of buffers. A quiet process would keep them for hours, so
+# all objects are also searched periodically. The period grows with their number, to bound the share of CPU time.
+_PERIOD_MIN_S = 30.0
+_CPU_SHARE_MAX = 0.001
 
 _taken_bytes = 0
 
@@ -20,6 +26,18 @@ def spare_long_lived() -> None:
     """Call it when everything is loaded: these objects stay, and a search through them would take 0.1 s."""
     gc.freeze()
     gc.set_threshold(_GROWTH_OBJECTS, _SEARCHES_BEFORE_OLDER)
+
+
+def collect_periodically(delay_s: float = _PERIOD_MIN_S) -> None:
+    """Collect all garbage after `delay_s`, and from then on regularly, for as long as the event loop runs."""
+
+    def collect() -> None:
+        began = time.thread_time()
+        gc.collect()
+        took_s = time.thread_time() - began
+        collect_periodically(max(_PERIOD_MIN_S, took_s / _CPU_SHARE_MAX))
+
+    asyncio.get_running_loop().call_later(delay_s, collect)
 
 
 def note_taken(size_bytes: int) -> None:

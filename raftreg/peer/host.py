@@ -25,6 +25,7 @@ from raftreg.peer.integrity import Integrity
 from raftreg.peer.leadership import Leadership
 from raftreg.peer.reads import Reads
 from raftreg.peer.stuck import why_recovery_waits
+from raftreg.peer.succession import Succession
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
@@ -40,12 +41,12 @@ from raftreg.storage.view import View
 
 logger = logging.getLogger(__name__)
 
-_SLOW_COMMITS_MAX = 5
-_SLOW_COMMIT_FRACTION = 0.5  # of the shortest election timeout
 _HOUSEKEEPING_PERIOD_S = 1.0
 _LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
 # A commit may wait so long behind the syncs of image data. After that the disk hangs, and the pulse stops.
 _COMMIT_PULSE_MAX_S = 2.0
+# Between two pulses, the threads of a process whose event loop hangs use less CPU time.
+_COMPUTING_MIN_S = 0.001
 
 
 @dataclass(frozen=True)
@@ -85,22 +86,23 @@ class Endpoint:
 class Host(ABC):
     """A voter, or an observer if the store is that of one. Call `start` within a running event loop.
 
-    One whose event loop also moves image data `has_pulse`.
+    A peer that `shares_disk` with image data keeps its pulse while it waits for that disk, other peers only while they
+    compute.
     """
 
     def __init__(
         self, store: Store, machine: StateMachine, endpoint: Endpoint, limits: Limits, timing: Timing, *,
-        fatal: Fatal, runtime: Runtime, has_pulse: bool = False,
+        fatal: Fatal, runtime: Runtime, shares_disk: bool = False,
     ) -> None:  # fmt: skip
         self.name, self.store, self.limits, self.timing = store.identity.peer, store, limits, timing
         self.holder, self.connections = endpoint.holder, endpoint.connections
         self._machine = machine
         self._removed_listeners: list[Callable[[], None]] = []
         self._is_removed = False
-        self._slow_commits = 0
+        self._shares_disk = shares_disk
+        self._cpu_at_pulse_s = 0.0
         self._housekeeping_at = self._left_at = float("-inf")
         self._stuck_before: str | None = None
-        self._full: str | None = None
 
         self.readers = Readers(store.env, limits.snapshot_reader_max_s)
         network = LinkNetwork(limits)
@@ -109,13 +111,15 @@ class Host(ABC):
             timing=timing, fatal=fatal, threaded_snapshots=runtime.threads, checks=machine.checks,
             wall_us=runtime.now_us,
         )  # fmt: skip
-        self.raft.on_commit(self._committed)
         self._ticks = TickLoop(
             self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=fatal, every_period=self._every_period,
             after_tick=self._after_tick, more_to_come=self._batch_grows, rest_s=self._rest_s, watched=runtime.threads,
             before_tick=self._before_tick, due_in_s=self.raft.due_in_s,
+            cpu_s=time.process_time if runtime.threads else lambda: 0.0,
         )  # fmt: skip
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
+        self.succession = Succession(self.raft, limits, timing, can_lead=self.can_lead, is_fit=self.leadership.is_fit)
+        self.raft.on_commit(self.succession.record_commit)
         self.reads = Reads(
             self.raft, self.leadership, wake=self._ticks.wake, clock=now, waiting_max=limits.reads_waiting_max,
             deadline_s=limits.read_deadline_s,
@@ -123,7 +127,7 @@ class Host(ABC):
         self.integrity = Integrity(self.raft, self._scrubber(machine.checks))
         self.addresses = Addresses(self.name, self.raft.members, endpoint.raft, endpoint.api)
         self._pulse: Pulse | None = None
-        if has_pulse and runtime.threads:
+        if runtime.threads and not store.identity.observer:
             self._pulse = Pulse(self.holder.client_context(), timing.heartbeat_s, self._busy)
         self.links = self._make_links(network, endpoint.listen)
 
@@ -205,8 +209,12 @@ class Host(ABC):
             self.raft.status.excuse_silence(stalled_s)
 
     def _busy(self) -> Busy | None:
-        """Runs in the thread of the pulse, and only reads."""
-        if not self.raft.stalls.present_s or self._ticks.stuck_s > _COMMIT_PULSE_MAX_S:
+        """Return the next pulse, if a tick is overdue and this peer doesn't hang. Runs in the thread of the pulse."""
+        cpu_s = time.process_time() - time.thread_time()
+        is_computing = cpu_s - self._cpu_at_pulse_s >= _COMPUTING_MIN_S
+        self._cpu_at_pulse_s = cpu_s
+        is_alive = self._ticks.stuck_s <= _COMMIT_PULSE_MAX_S if self._shares_disk else is_computing
+        if not (self.raft.stalls.present_s and is_alive):
             return None
         return Busy(type="busy", term=self.raft.term, leader=self.raft.core.leader)
 
@@ -241,10 +249,10 @@ class Host(ABC):
 
     def _keep_house(self) -> None:
         self.readers.check(now())
-        self._full = self._growth_refusal()
-        self.raft.storage_reports.report(self._full)
-        if self.has_slow_disk and (quicker := next(filter(self.can_lead, self.raft.pace.quicker()), None)):
-            self._give_way(f"the disk of {quicker} is quicker than this leader's", quicker)
+        self.raft.storage_reports.report(self._growth_refusal())
+        self.raft.slowness.sample(self._ticks.blocked_s)
+        if transfer := self.succession.decide():
+            self._give_way(transfer.reason, transfer.to)
         before, self._stuck_before = self._stuck_before, self._stuck()
         if self._stuck_before not in (None, before):
             logger.error("%s", self._stuck_before)
@@ -254,20 +262,13 @@ class Host(ABC):
         if self.raft.is_leader and now() - self._left_at >= _LEAVE_RETRY_S:
             self._left_at = now()
             logger.warning("%s; transferring leadership", why)
+            self.raft.slowness.record_resignation()
             self._leave(to)
-
-    def _committed(self, seconds: float) -> None:
-        is_slow = seconds > _SLOW_COMMIT_FRACTION * self.timing.raft_min_timeout_s
-        self._slow_commits = self._slow_commits + 1 if is_slow else 0
 
     def _why_removed(self) -> str | None:
         return self.links.removed if isinstance(self.links, PeerLinks) else None
 
     # -- status ---------------------------------------------------------------------------------------------------
-
-    @property
-    def has_slow_disk(self) -> bool:
-        return self._slow_commits >= _SLOW_COMMITS_MAX
 
     def errors(self) -> list[str]:
         """One sentence for each thing that is known to be wrong with consensus or with this peer's data."""
@@ -275,7 +276,8 @@ class Host(ABC):
             self._stuck(),
             *self.integrity.errors(),
             *(f"no link to {name}: {why}" for name, why in self.links.refusals().items()),
-            self._slow_disk(),
+            self.succession.error(),
+            self.raft.storage_reports.own,
             self.readers.trouble,
             self.raft.snapshots.trouble,
             self.raft.voters.waits_for(),
@@ -286,11 +288,3 @@ class Host(ABC):
         if self.raft.leader is not None:
             return why_recovery_waits(self.raft)
         return self.leadership.no_quorum().message if self.leadership.lost_for_long() else None
-
-    def _slow_disk(self) -> str | None:
-        if not self.has_slow_disk:
-            return None
-        return (
-            f"a commit to the disk of {self.name} takes up to {self.raft.pace.slowest_s:.2f} s. Writes wait "
-            "for a majority of the disks, and a failed leader is replaced later; find out what keeps this disk busy"
-        )

@@ -245,9 +245,9 @@ class Leadership:
         return {"from": self._raft.name, "to": self._raft.leader, "took_s": self._clock() - transfer.began}
 
     def _target(self, to: str | None) -> str | None:
-        """The voter with the longest log, of those that are connected, don't recover and have a right clock."""
+        """Choose the successor among the voters that are able: a fit voter first, then the longest log."""
         able = [peer for peer in self._raft.others if to in (None, peer) and self.is_able(peer)]
-        return max(able, key=lambda peer: (self._raft.match_index(peer) or 0, peer), default=None)
+        return max(able, key=lambda peer: (self.is_fit(peer), self._raft.match_index(peer) or 0, peer), default=None)
 
     def is_able(self, peer: str) -> bool:
         """Whether another voter can take over, as far as this leader knows."""
@@ -257,6 +257,10 @@ class Leadership:
             and not self._raft.is_recovering(peer)
             and peer not in self._raft.clocks.wrong()
         )
+
+    def is_fit(self, peer: str) -> bool:
+        """Whether another voter would keep leadership: it has not reported that it is slow or out of space."""
+        return not self._raft.slowness.is_unfit(peer) and peer not in self._raft.storage_reports.of_others()
 
     def _unable(self, peer: str) -> str:
         if not self._raft.is_connected(peer):

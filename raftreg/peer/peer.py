@@ -122,6 +122,13 @@ class Peer(Host):
 
     # -- every tick -----------------------------------------------------------------------------------------------
 
+    def _apply(self, view: View, index: int, payload: bytes | None) -> Any:
+        began = now()
+        results = super()._apply(view, index, payload)
+        if results:
+            self.proposer.record_apply(len(results), now() - began)
+        return results
+
     def _batch_grows(self) -> bool:
         return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.hold_requests
 
@@ -149,10 +156,11 @@ class Peer(Host):
     # -- storage --------------------------------------------------------------------------------------------------
 
     def full(self) -> str | None:
-        """Why this leader accepts no commands that need space, here or on a connected voter; None: it accepts them."""
-        if self._full is not None:
-            self._full = self._growth_refusal()  # a delete may have freed space since the last check
-        return self._full or self.raft.storage_reports.refusal()
+        """Return why commands that need space are refused: no majority of the voters could store them."""
+        reports = self.raft.storage_reports
+        if reports.own is not None and self._growth_refusal() is None:  # a delete has freed space since the last check
+            reports.report(None)
+        return reports.refusal()
 
     def _growth_refusal(self) -> str | None:
         limits = self.config.limits
@@ -164,7 +172,10 @@ class Peer(Host):
             )
         free = self.store.free_disk_bytes()
         if free < limits.disk_reserve_bytes:
-            return f"the disk of {self.config.name} has {free} bytes left; {limits.disk_reserve_bytes} are kept free"
+            return (
+                f"the disk of {self.config.name} has {free} bytes left, less than its reserve of "
+                f"{limits.disk_reserve_bytes}; free some space there"
+            )
         return None
 
     def _room(self) -> dict[str, int]:
@@ -204,7 +215,7 @@ class Peer(Host):
                 "previous": list(self.store.identity.previous_peers),
                 "settled": raft.voters.settled,
             },
-            "errors": [*self.errors(), *self.time.errors(), *filter(None, [self._full])],
+            "errors": [*self.errors(), *self.time.errors()],
             "clock": self.time.status(),
             "integrity": self.integrity.status(),
             "proposals_pending": self.proposer.pending,

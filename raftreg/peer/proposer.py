@@ -4,11 +4,14 @@ Commands wait in a bounded queue. In every tick of the leader as many as fit bec
 `inflight_entries_max` entries are under way. On a follower `propose` raises NotLeader, and the API forwards the request
 to the leader. Without a leader, commands wait for the next one. Commands that wait during a leadership transfer go to
 the successor.
+
+An entry is applied within one tick, so its size follows the time that commands have recently taken to apply.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -27,6 +30,10 @@ from raftreg.state.tables import pack
 
 ENTRY_VERSION = 1
 _HEADER_BYTES = 32
+# A tick may apply both entries that are in flight. Together they should take less than the shortest election timeout.
+ENTRY_APPLY_S = 0.1
+# Smaller entries would spend their time on commits. One request is never split, and may have more commands.
+ENTRY_COMMANDS_MIN = 256
 # These free more space than they need, so they are accepted while the database is full.
 _SHRINKING = frozenset({
     "add_archive_file", "archive_images", "expire_archive",
@@ -89,6 +96,7 @@ class Proposer:
         self._in_flight: dict[int, list[_Submission]] = {}
         self._entry_counter = 0
         self._commands_waiting = 0
+        self._entry_commands = limits.entry_commands_max
         self._packer = msgpack.Packer(autoreset=False)
         self.proposed = 0
         raft.on_take_entries(self._form_entries)
@@ -165,6 +173,11 @@ class Proposer:
                 return
             self._append(self._gather())
 
+    def record_apply(self, commands: int, seconds: float) -> None:
+        """Size the next entries by the time that an entry with so many commands took to apply."""
+        fitting = commands * ENTRY_APPLY_S / seconds if seconds > 0 else math.inf
+        self._entry_commands = int(min(max(fitting, ENTRY_COMMANDS_MIN), self._limits.entry_commands_max))
+
     def _gather(self) -> list[_Submission]:
         batch: list[_Submission] = []
         size = commands = 0
@@ -172,7 +185,7 @@ class Proposer:
             submission = self._waiting[0]
             size += submission.size
             commands += submission.weight
-            if batch and (size > self._limits.entry_bytes_max or commands > self._limits.entry_commands_max):
+            if batch and (size > self._limits.entry_bytes_max or commands > self._entry_commands):
                 break
             self._waiting.popleft()
             if not submission.future.done():

@@ -12,13 +12,17 @@ import threading
 import time
 from collections.abc import Callable
 
+import lmdb
+
 from raftreg.raft.node import RaftNode
 from raftreg.raft.snapshots import Fatal
-from raftreg.storage.errors import DAMAGE
+from raftreg.storage.errors import DAMAGE, full_disk
 
 _WATCHDOG_PERIODS = 4
 # About as long as the commit and the messages that each further tick would cost all peers together.
 GATHER_MAX_S = 0.005
+# An ordinary commit, or a time slice of another process, delays a timer by less.
+_BLOCKED_MIN_S = 0.01
 
 
 class TickLoop:
@@ -28,6 +32,8 @@ class TickLoop:
     `due_in_s()` may ask for a tick before the period ends.
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
+
+    `blocked_s` adds up the time in which the event loop was late without computing. `cpu_s` is the process's CPU clock.
     """
 
     def __init__(
@@ -44,6 +50,7 @@ class TickLoop:
         watched: bool = True,
         before_tick: Callable[[], None] = lambda: None,
         due_in_s: Callable[[], float | None] = lambda: None,
+        cpu_s: Callable[[], float] = time.process_time,
     ) -> None:
         self._before_tick, self._due_in_s = before_tick, due_in_s
         self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
@@ -57,6 +64,9 @@ class TickLoop:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._early_timer: asyncio.TimerHandle | None = None
+        self._cpu_s = cpu_s
+        self._cpu_before_s = 0.0
+        self.blocked_s = 0.0
 
     def start(self) -> None:
         """Call within a running event loop."""
@@ -114,8 +124,7 @@ class TickLoop:
             again = self._raft.tick(period_over)
         except Exception as error:
             self.stop()  # what this tick wanted to send must never leave
-            damage = isinstance(error, DAMAGE)
-            self._fatal(str(self._raft.store.damaged(str(error))) if damage else f"a tick failed: {error!r}")
+            self._fatal(self._explain(error))
             raise
         self._started_at = None
         due_in_s = self._due_in_s()
@@ -127,6 +136,14 @@ class TickLoop:
             self.wake()
         elif period_over or self._timer_at > self._period_ends_at:
             self._rest(may_begin=period_over)
+
+    def _explain(self, error: Exception) -> str:
+        """Return the reason for ending the process after a tick has raised `error`."""
+        if isinstance(error, DAMAGE):
+            return str(self._raft.store.damaged(str(error)))
+        if isinstance(error, lmdb.Error) and (problem := full_disk(self._raft.store.path)):
+            return problem
+        return f"a tick failed: {error!r}"
 
     def _rest(self, *, may_begin: bool) -> None:
         """Begin a rest, or shorten it. Setting the timer after every tick would slow a busy peer down."""
@@ -144,12 +161,21 @@ class TickLoop:
     def _begin_period(self) -> None:
         if self._loop is None:
             return
+        self._measure_blocking(self._loop.time())
         self._period_ends_at = self._loop.time() + self._tick_s
         self._set_timer(self._loop, self._period_ends_at)
         # After a pause of the process, everything that arrived meanwhile must be read before a peer is taken for
         # silent. So `every_period` runs after the tick, not now.
         self._period_over = True
         self.wake()
+
+    def _measure_blocking(self, ended_at: float) -> None:
+        """Count a period that has ended late as blocked, apart from its CPU time. When the wait began is unknown."""
+        computed_s = self._cpu_s() - self._cpu_before_s
+        self._cpu_before_s += computed_s
+        if self._timer is not None and ended_at - self._timer_at - computed_s > _BLOCKED_MIN_S:
+            began_at = self._period_ends_at - self._tick_s
+            self.blocked_s += ended_at - began_at - computed_s
 
     def _watch(self) -> None:
         """A leader whose disk hangs must not stay leader: when its process ends, the others elect another one.

@@ -5,7 +5,7 @@
 - `engine`: pysyncobj, which no other module imports; `transport`, `journal`, `snapshots` are what it is connected to
 - `elections`, `recovery`, `hellos`, `positions`, `position_reports`, `voter_set`: who may vote and lead
 - `membership`, `membership_changes`: the voters and learners, and how they change
-- `pace`, `pace_reports`: timeouts that fit the slowest disk
+- `pace`, `slowness`, `pace_reports`: timeouts that fit the slowest disk; which voters are slow
 - `read_index`, `read_rounds`: linearizable reads and staleness
 - `digests`, `damage`, `scrub`: whether the state is sound
 - `observers`, `observer_node`, `append_window`, `snapshot_spool`, `storage_reports`: what lagging or full peers get

@@ -167,10 +167,11 @@ class CaughtUp(TypedDict):
 
 
 class StorageReport(TypedDict):
-    """Why the sender cannot store more; None: it has room again."""
+    """Why the sender is out of space, or None, and how much of its disk is free."""
 
     type: Literal["storage"]
     refusal: str | None
+    free_bytes: NotRequired[int]
 
 
 # -- disks --------------------------------------------------------------------------------------------------------
@@ -182,6 +183,8 @@ class PaceReport(TypedDict):
     type: Literal["pace"]
     slowest_s: float
     recovering: bool
+    blocked_share: NotRequired[float]  # see `raftreg.raft.slowness`
+    has_resigned: NotRequired[bool]
 
 
 class Busy(TypedDict):

@@ -50,6 +50,7 @@ from raftreg.raft.positions import Hello, Positions
 from raftreg.raft.read_index import ReadIndex
 from raftreg.raft.read_rounds import Complete, Completions
 from raftreg.raft.recovery import VoterRecovery
+from raftreg.raft.slowness import Slowness
 from raftreg.raft.snapshots import Fatal, Snapshots, unchecked_rows
 from raftreg.raft.status import Status
 from raftreg.raft.storage_reports import StorageReports
@@ -121,6 +122,7 @@ class RaftNode:
         store.check_log(self.journal[:], applied_index)
         self.pace = Pace(timing)
         self.stalls = self.pace.stalls
+        self.slowness = Slowness()
         self.observers = Observers(limits, timing, network.buffered)
         self.snapshots = Snapshots(
             store,
@@ -171,7 +173,7 @@ class RaftNode:
         )
         self.reads = ReadIndex(self.status, self._mailbox, self.transport, self.damage, self._completed)
         self.storage_reports = StorageReports(self.status, self._mailbox)
-        self._pace_reports = PaceReports(self.status, self._mailbox, self.pace)
+        self._pace_reports = PaceReports(self.status, self._mailbox, self.pace, self.slowness)
         self._position_reports = PositionReports(self.status, self._mailbox, self.positions)
         self.membership_changes = MembershipChanges(
             self.status, self._mailbox, self.transport, self.positions, self._completed
@@ -286,6 +288,7 @@ class RaftNode:
         self.reads.lost(peer)
         self.storage_reports.forget(peer)
         self.pace.lost(peer)
+        self.slowness.forget(peer)
 
     def link_up(self, peer: str, *, observer: bool = False) -> None:
         """The links to and from another peer are open. `observer`: it can never vote."""

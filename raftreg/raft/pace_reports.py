@@ -1,4 +1,4 @@
-"""How long this voter's commits take, told to the other voters; see `raftreg.raft.pace`."""
+"""Tells the other voters how slow this voter is; see `raftreg.raft.pace` and `raftreg.raft.slowness`."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from raftreg.raft.clock import now
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import PaceReport
 from raftreg.raft.pace import Pace
+from raftreg.raft.slowness import Report, Slowness
 from raftreg.raft.status import Status
 
 _PERIOD_S = 1.0
@@ -15,7 +16,8 @@ _SLOWER_MIN_S = 0.02
 class PaceReports:
     """A report also says whether the voter recovers."""
 
-    def __init__(self, status: Status, mailbox: Mailbox, pace: Pace) -> None:
+    def __init__(self, status: Status, mailbox: Mailbox, pace: Pace, slowness: Slowness) -> None:
+        self._slowness = slowness
         self._status, self._mailbox, self._pace = status, mailbox, pace
         self._told_at, self._told_s = float("-inf"), 0.0
         mailbox.register("pace", self._on_report)
@@ -30,10 +32,19 @@ class PaceReports:
 
     def tell(self, voter: str) -> None:
         """Report to one voter now."""
-        report = PaceReport(type="pace", slowest_s=self._pace.reported_s(voter), recovering=self._status.recovering)
+        own = self._slowness.own
+        report = PaceReport(
+            type="pace",
+            slowest_s=self._pace.reported_s(voter),
+            recovering=self._status.recovering,
+            blocked_share=own.blocked_share,
+            has_resigned=own.has_resigned,
+        )
         self._mailbox.say_now(voter, report)
 
     def _on_report(self, peer: str, message: PaceReport) -> None:
         self._pace.heard(peer, message["slowest_s"])
         self._status.core.keep_pace(self._pace)
         self._status.note_recovery(peer, message["recovering"])
+        if isinstance(share := message.get("blocked_share"), float):
+            self._slowness.record_report(peer, Report(share, bool(message.get("has_resigned"))))

@@ -145,9 +145,10 @@ class Snapshots:
     # -- log compaction -------------------------------------------------------------------------------------------
 
     def compaction_due(self) -> bool:
-        """Whether the log is twice as long, in entries or bytes, as the part that is kept for peers that lag."""
+        """Whether the log exceeds what is kept for lagging peers by one step of compaction, or is twice as large."""
+        kept = self._limits.log_keep_entries
         too_long = (
-            len(self._journal) > 2 * self._limits.log_keep_entries
+            len(self._journal) > kept + min(kept, COMPACTED_ENTRIES_MAX)
             or self._journal.bytes > 2 * self._limits.log_keep_bytes
         )
         if not too_long or self._needed_from() is None:

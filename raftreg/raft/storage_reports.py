@@ -1,40 +1,84 @@
-"""Which voters have no room for more: a leader accepts nothing that a connected voter could not store."""
+"""Which voters are out of space. The cluster accepts growth while a majority can store it.
+
+A full minority goes on storing entries in its reserve. When a write to its disk fails, its process ends like after any
+failed write, and it catches up when it is started with free space.
+"""
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from raftreg.raft.clock import now
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import StorageReport
 from raftreg.raft.status import Status
 
+# Voters report every second. Up to 0.4.0, only full voters do, and they withdraw a report only at the present leader.
+REPORT_VALID_S = 5.0
+
+
+class _Report(NamedTuple):
+    refusal: str | None
+    free_bytes: int
+    valid_until: float
+
 
 class StorageReports:
+    """Exchanges reports with all voters, so that a new leader knows them at once."""
+
     def __init__(self, status: Status, mailbox: Mailbox) -> None:
-        self._status, self._mailbox = status, mailbox
-        self._refusals: dict[str, str] = {}
-        self._reported_full = False
+        self._status = status
+        self._mailbox = mailbox
+        self._reports: dict[str, _Report] = {}
+        self.own: str | None = None
+        """Why this peer is out of space; None if it has space."""
         mailbox.register("storage", self._on_report)
-        status.core.on_role_change(self._reset)
 
     def report(self, refusal: str | None) -> None:
-        """Tell the leader why this voter cannot store more; None: it can. Call it regularly: a report may be lost."""
-        leader = self._status.leader
-        if leader is not None and leader != self._status.name and (refusal is not None or self._reported_full):
-            self._reported_full = refusal is not None
-            self._mailbox.say_now(leader, StorageReport(type="storage", refusal=refusal))
+        """Tell the voters why this one is out of space, or None. Call it every second: a report may be lost."""
+        self.own = refusal
+        report = StorageReport(type="storage", refusal=refusal, free_bytes=self._status.store.free_disk_bytes())
+        for voter in sorted(self._status.connected):
+            self._mailbox.say_now(voter, report)
+
+    def of_others(self) -> dict[str, str]:
+        """Return the reasons of the other connected voters that are out of space, by name."""
+        return {
+            voter: report.refusal
+            for voter, report in self._reports.items()
+            if report.refusal is not None and self._is_current(voter)
+        }
 
     def refusal(self) -> str | None:
-        """Why a connected voter cannot store more; None when all can."""
-        return next((refusal for peer, refusal in self._refusals.items() if peer in self._status.connected), None)
+        """Return why growth must be refused: a voter is out of space, and there is no quorum without it."""
+        full = self.of_others()
+        if self.own is not None:
+            full = {self._status.name: self.own, **full}
+        if not full:
+            return None
+        status = self._status
+        usable = (status.voters & {status.name, *status.connected}) - status.recovering_peers
+        if len(usable - full.keys()) >= status.majority:
+            return None
+        return next(iter(full.values()))
+
+    def free_bytes_of_others(self) -> int:
+        """Return the disk space that each voter of a quorum without this peer has at least; 0 without such a quorum."""
+        status = self._status
+        voters = (voter for voter in status.others if self._is_current(voter) and voter not in status.recovering_peers)
+        free_bytes = sorted(self._reports[voter].free_bytes for voter in voters)
+        return free_bytes[-status.majority] if len(free_bytes) >= status.majority else 0
+
+    def _is_current(self, voter: str) -> bool:
+        report = self._reports.get(voter)
+        return report is not None and now() < report.valid_until and voter in self._status.connected
 
     def forget(self, peer: str) -> None:
-        """The link to a peer broke."""
-        self._refusals.pop(peer, None)
-
-    def _reset(self) -> None:
-        self._refusals.clear()
+        """Drop the report of a peer whose link broke."""
+        self._reports.pop(peer, None)
 
     def _on_report(self, peer: str, message: StorageReport) -> None:
-        if message["refusal"] is None:
-            self._refusals.pop(peer, None)
-        else:
-            self._refusals[peer] = message["refusal"]
+        free_bytes = message.get("free_bytes")
+        if not isinstance(free_bytes, int):
+            free_bytes = 0
+        self._reports[peer] = _Report(message["refusal"], free_bytes, now() + REPORT_VALID_S)

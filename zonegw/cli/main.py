@@ -25,6 +25,7 @@ from raftreg.service import logs, mistakes
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
 from raftreg.service.printing import PlainTable, grouped_help, parsed
+from raftreg.storage.errors import full_disk
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -131,7 +132,12 @@ def _serve(arguments: argparse.Namespace) -> int:
     logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
     mistakes.log(*warnings)
     with asyncio.Runner(loop_factory=Loop) as runner:
-        runner.run(serve(chosen, lambda: configured_peer(arguments)))
+        try:
+            runner.run(serve(chosen, lambda: configured_peer(arguments)))
+        except lmdb.Error as error:
+            if problem := full_disk(chosen.data_dir):  # the advice for a corrupt database would lose writes
+                raise RuntimeError(problem) from error
+            raise
     return EXIT_OK
 
 

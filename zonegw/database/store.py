@@ -285,16 +285,22 @@ class Store(ABC):
         if problem is not None:
             raise StorageFull(problem)
 
+    def _free_bytes(self) -> int:
+        """Return the disk space that limits growth. If little is left, ask the data cache to free some."""
+        free = free_bytes(self.directory)
+        wanted = 2 * self.limits.disk_reserve_bytes
+        if free < wanted:
+            with suppress(RuntimeError):  # no event loop: a command
+                asyncio.get_running_loop().call_soon(self._make_room, self.directory, wanted)
+        return free
+
     def _lack(self, reserve_bytes: int) -> str | None:
-        limits, used, free = self.limits, self.used_bytes(), free_bytes(self.directory)
+        limits, used, free = self.limits, self.used_bytes(), self._free_bytes()
         scarce_above_bytes = (1 - limits.scarce_part) * limits.store_soft_limit_bytes
         self.is_scarce = used > scarce_above_bytes or free + self._spare_bytes < self._scarce_below_bytes
         self.room_bytes = max(0, min(limits.store_soft_limit_bytes - used, free - limits.disk_reserve_bytes))
         if used > limits.store_soft_limit_bytes + reserve_bytes:
             return "the gateway's metadata quota is used up (limits.store_soft_limit_bytes); delete images"
-        if free < 2 * limits.disk_reserve_bytes:
-            with suppress(RuntimeError):  # no event loop: a command
-                asyncio.get_running_loop().call_soon(self._make_room, self.directory, 2 * limits.disk_reserve_bytes)
         if free < limits.disk_reserve_bytes // (4 if reserve_bytes else 1):
             return "the gateway's disk is nearly full; delete images, or free space"
         return None

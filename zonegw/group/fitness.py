@@ -57,7 +57,7 @@ class Fitness:
         return [web.get(FITNESS_PATH, self._answer)]
 
     async def _answer(self, _request: web.Request) -> web.Response:
-        report = _Report(await self._faults(), self._replica.has_slow_disk, now() < self._rests_until)
+        report = _Report(await self._faults(), self._replica.succession.has_slow_disk, now() < self._rests_until)
         return web.Response(body=msgspec.json.encode(report))
 
     async def run(self) -> None:
@@ -70,6 +70,9 @@ class Fitness:
         """Hand over if this gateway leads, and another one does better."""
         role, faults = self._roles.current, set[str]()
         candidates = list(filter(self._replica.can_lead, self._peers.linked()))
+        storage = self._replica.raft.storage_reports
+        if storage.own is None:  # a full gateway would hand leadership back
+            candidates = [name for name in candidates if name not in storage.of_others()]
         if not (role.leads and candidates) or (role.uplink.up and not await self._faults()):
             return
         for _ in range(_ROUNDS):
@@ -85,6 +88,7 @@ class Fitness:
         try:
             await self._roles.hand_over(candidates[0])
             self._rests_until = now() + _REST_S
+            self._replica.raft.slowness.record_resignation()
         except GatewayError as error:
             logger.warning("leadership was not transferred: %s", error)
 
@@ -98,7 +102,7 @@ class Fitness:
         if answer.status != 200:
             return None
         report = msgspec.json.decode(answer.body, type=_Report)
-        would_hand_back = report.has_slow_disk and not self._replica.has_slow_disk
+        would_hand_back = report.has_slow_disk and not self._replica.succession.has_slow_disk
         return None if report.rests or would_hand_back else report.faults
 
     # Probes.

@@ -120,7 +120,9 @@ class Replica(Host):
         try:
             store = _opened(replica_directory(data_dir), self.record, limits, runtime)
             with closed_on_failure(store.close):
-                super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, has_pulse=True)
+                super().__init__(
+                    store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, shares_disk=True
+                )
         except (StoreError, UnknownLevel) as error:
             raise ConfigError(str(error)) from None
         self._housekeeping_at = now()  # no link is missed before it could be made
@@ -164,8 +166,14 @@ class Replica(Host):
         self.raft.append(payload, done)
 
     def refusal(self) -> str | None:
-        """Why a connected follower has no room for more."""
+        """Return why growth is refused: no majority of the voters has disk space for it."""
         return self.raft.storage_reports.refusal()
+
+    def free_bytes_of_others(self) -> int:
+        """Return the disk space of a majority that could go on without this gateway; 0 if there is none."""
+        reports = self.raft.storage_reports
+        successors = set(filter(self.can_lead, self.gateways())) - reports.of_others().keys()
+        return reports.free_bytes_of_others() if successors else 0
 
     def damaged(self, table: str) -> None:
         """Other peers have the row intact, so this one must not set it aside for all: it fails what needs the row, and
@@ -194,9 +202,11 @@ class Replica(Host):
             listener(to)
 
     def successor(self) -> str | None:
-        """Of the other gateways that can lead now, the one with the longest log."""
+        """Choose among the other gateways that can lead now: a fit gateway first, then the longest log."""
         able = filter(self.can_lead, self.gateways())
-        return max(able, key=lambda name: self.raft.match_index(name) or 0, default=None)
+        return max(
+            able, key=lambda name: (self.leadership.is_fit(name), self.raft.match_index(name) or 0), default=None
+        )
 
     # Reads.
 
@@ -307,7 +317,7 @@ class Replica(Host):
     def _growth_refusal(self) -> str | None:
         if self.store.free_disk_bytes() >= self.limits.disk_reserve_bytes:
             return None
-        return "the disk of another gateway of this zone is nearly full; delete images, or free space"
+        return f"the disk of this zone's peer {self.name} is nearly full; delete images, or free space"
 
     def _keep_house(self) -> None:
         super()._keep_house()
@@ -347,6 +357,7 @@ class Replica(Host):
         raft, away = self.raft, self._away()
         found = [f"not connected with {', '.join(away)}"] if away and not self._stuck() else []
         found += self.errors()
+        found += raft.storage_reports.of_others().values()
         if away and not raft.status.connected and (own := self.addresses.own()) != self._listen:
             found.append(f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})")
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]

@@ -57,6 +57,8 @@ class Log(State, Protocol):
 
     def refusal(self) -> str | None: ...
 
+    def free_bytes_of_others(self) -> int: ...
+
 
 class Rows(Txn):
     """The replicated state, for reading: all of it is on the disks of a majority."""
@@ -255,8 +257,14 @@ class ReplicatedStore(Store):
     def was_copied(self, txn: Txn) -> bool:
         return self._is_copy
 
+    def _free_bytes(self) -> int:
+        """Return the disk space that limits growth. This disk doesn't, if the group can go on without it."""
+        own = super()._free_bytes()
+        is_plenty = own >= self._scarce_below_bytes
+        return own if is_plenty else max(own, self._log.free_bytes_of_others())
+
     def _lack(self, reserve_bytes: int) -> str | None:
-        """A full disk at a follower would end its process, so it stops growth too."""
+        """Return why growth is refused: this gateway lacks space, or no majority of the group has it."""
         return super()._lack(reserve_bytes) or (self._log.refusal() if self._leads and not reserve_bytes else None)
 
     # The log.

@@ -148,7 +148,7 @@ async def test_a_leader_whose_commits_stay_slow_transfers_leadership(tmp_path: P
 
         def gave_way_after_another_slow_commit() -> bool:
             leader.raft.pace.committed(0.2)
-            leader._committed(seconds=0.2)
+            leader.succession.record_commit(0.2)
             return not leader.raft.is_leader
 
         await until(gave_way_after_another_slow_commit)
@@ -157,13 +157,40 @@ async def test_a_leader_whose_commits_stay_slow_transfers_leadership(tmp_path: P
         await propose(second, "after")
 
 
+@pytest.mark.slow
+async def test_a_leader_without_disk_space_refuses_nothing_and_transfers_leadership(tmp_path, monkeypatch):
+    async with group(tmp_path, "abc") as cluster:
+        full = await cluster.leader()
+        await until(lambda: len(full.raft.status.connected) == 2)
+        monkeypatch.setattr(full.store, "free_disk_bytes", lambda: 1 << 20)
+        await until(lambda: not full.raft.is_leader and full.raft.storage_reports.own is not None)
+        assert f"the disk of {full.name} has 1048576 bytes left" in " ".join(full.status()["errors"])
+        await until(lambda: all(peer.full() is None for peer in cluster.running.values()))
+
+
+async def test_a_voter_with_an_overdue_tick_has_a_pulse_only_while_it_computes(tmp_path, monkeypatch):
+    peer = Peer(Group(tmp_path, "a").configs["a"], apply=apply_commands, applied_index=applied_index)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr("time.thread_time", lambda: 0.0)
+            patch.setattr("time.process_time", lambda: 1.0)
+            assert peer._busy() is None
+            peer.raft.stalls._begins_at = 0.0
+            assert peer._busy() is None
+            patch.setattr("time.process_time", lambda: 1.01)
+            assert peer._busy() is not None
+            assert peer._busy() is None
+    finally:
+        await peer.stop()
+
+
 async def test_growth_is_refused_while_the_database_is_full(tmp_path: Path) -> None:
     limits = replace(Limits(), db_soft_limit_bytes=64 << 10, log_keep_entries=8, log_keep_bytes=4096)
     async with group(tmp_path, "a", limits=limits) as cluster:
         peer = await cluster.leader()
         while peer._growth_refusal() is None:
             await propose(peer, "x" * 1000)
-        peer._full = peer._growth_refusal()
+        await until(lambda: peer.full() is not None)
         with pytest.raises(errors.StorageFull, match="db_soft_limit_bytes"):
             await propose(peer, "one more")
         (result,) = await propose(peer, "still possible", op="delete_image")

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.decoding import BODIES_AT_ONCE, Decoding
 
 LARGE = bytes(100_000)
 
@@ -35,3 +35,12 @@ async def test_a_body_that_can_not_be_decoded_does_not_block_the_next_one() -> N
         with pytest.raises(UnicodeDecodeError):
             await decoding.decoded("a", b"\xff" * 100_000, bytes.decode)
     assert await decoding.decoded("a", LARGE, len) == len(LARGE)
+
+
+async def test_one_iteration_decodes_few_bodies_of_many_callers_and_a_cancelled_one_blocks_none():
+    decoding = Decoding()
+    requests = [asyncio.create_task(decoding.decoded(f"zone{number}", LARGE, len)) for number in range(20)]
+    await asyncio.sleep(0)
+    assert sum(request.done() for request in requests) == BODIES_AT_ONCE
+    requests.pop().cancel()
+    assert await asyncio.gather(*requests, decoding.decoded("zone19", LARGE, len)) == [len(LARGE)] * 20

@@ -102,11 +102,12 @@ class Resting:
         self.periods: list[int] = []
         self.housekeeping: list[int] = []
         self.due_in_s: list[float] = []
+        self.cpu_s = 0.0
         self.events = SimulatedLoop("resting", lambda: self.now, Network({}, lambda: False), [])  # type: ignore[abstract]
         self.loop = TickLoop(
             cast(RaftNode, self), tick_s=0.01, tick_max_s=10.0, fatal=pytest.fail, rest_s=lambda: self.rest_s,
             every_period=lambda: self.periods.append(round(1000 * self.now)), watched=False,
-            due_in_s=lambda: self.due_in_s.pop() if self.due_in_s else None,
+            due_in_s=lambda: self.due_in_s.pop() if self.due_in_s else None, cpu_s=lambda: self.cpu_s,
         )  # fmt: skip
         with self.events.running():
             self.loop.start()
@@ -173,3 +174,15 @@ async def test_a_peer_rests_neither_beyond_its_pings_nor_while_somebody_waits(
         await task
     peer.integrity.scrub()
     assert peer._rest_s() == 0
+
+
+@pytest.mark.parametrize(
+    ("period_s", "cpu_s", "blocked_s"), [(0.05, 0.0, 0.0), (0.5, 0.49, 0.0), (0.5, 0.05, 0.45), (0.1, 0.0, 0.1)]
+)
+def test_a_late_period_counts_as_blocked_unless_it_was_spent_computing(period_s, cpu_s, blocked_s):
+    node = Resting(0.05)
+    node.run_until(0.0)
+    node.now = period_s
+    node.cpu_s = cpu_s
+    node.events.drain()
+    assert node.loop.blocked_s == pytest.approx(blocked_s)

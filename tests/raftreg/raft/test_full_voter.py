@@ -1,55 +1,73 @@
-"""A leader refuses growth while a connected voter is full, and no longer than that."""
+"""Growth is refused while no majority of the voters has space for it, and no longer than that."""
 
 from __future__ import annotations
 
+import itertools
+
+import pytest
+
+from raftreg.raft import storage_reports
 from raftreg.raft.storage_reports import StorageReports
-from tests.raftreg.raft.conftest import MakeCluster, with_and_without
-from tests.raftreg.raft.harness import LONG_AFTER, Cluster, led
+from tests.raftreg.raft.conftest import with_and_without
+from tests.raftreg.raft.harness import led
 
 
-def full_follower(make_cluster: MakeCluster) -> Cluster:
-    """A leads, and B has reported that its disk is full."""
-    cluster = led(make_cluster)
-    cluster.nodes["B"].storage_reports.report("disk full")
+def report(cluster, full):
+    for name, node in cluster.nodes.items():
+        node.storage_reports.report(f"{name} is full" if name in full else None)
     cluster.settle()
-    assert cluster.nodes["A"].storage_reports.refusal() == "disk full"
-    return cluster
+
+
+def refusal(cluster, name="A"):
+    return cluster.nodes[name].storage_reports.refusal()
+
+
+@pytest.mark.parametrize("names", ["A", "ABC", "ABCDE"])
+def test_every_voter_knows_whether_a_majority_has_space(make_cluster, names):
+    cluster = led(make_cluster, names)
+    for count in reversed(range(len(names) + 1)):
+        for full in itertools.combinations(names, count):
+            report(cluster, full)
+            expected = {f"{name} is full" for name in full} if count > len(names) // 2 else {None}
+            assert {refusal(cluster, name) for name in names} <= expected
+
+
+def test_a_full_voter_stops_growth_when_the_quorum_needs_it(cluster):
+    report(cluster, "B")
+    cluster.crash("C")
+    assert refusal(cluster) == "B is full"
+
+
+def test_a_recovering_voter_does_not_replace_a_full_voter(cluster):
+    report(cluster, "B")
+    cluster.nodes["A"].status.recovering_peers.add("C")
+    assert refusal(cluster) == "B is full"
 
 
 @with_and_without((StorageReports, "forget", lambda *_: None))
-def test_a_full_voter_that_restarts_with_room_is_no_longer_a_reason_to_refuse(
-    make_cluster: MakeCluster, rule: bool
-) -> None:
-    """Its new process was never full, so it has nothing to take back."""
-    cluster = full_follower(make_cluster)
+def test_a_full_voter_that_restarts_with_room_is_no_longer_a_reason_to_refuse(cluster, rule):
+    report(cluster, "BC")
     cluster.crash("B")
-    assert cluster.nodes["A"].storage_reports.refusal() is None
     cluster.bring_back("B")
     cluster.settle()
-    cluster.nodes["B"].storage_reports.report(None)
-    cluster.settle()
-    assert (cluster.nodes["A"].storage_reports.refusal() is None) is rule
+    assert (refusal(cluster) is None) is rule
 
 
-@with_and_without((StorageReports, "_reset", lambda _self: None))
-def test_a_leader_does_not_remember_a_refusal_of_its_earlier_leadership(make_cluster: MakeCluster, rule: bool) -> None:
-    """B has reported to C, which led in between, that it has room again."""
-    cluster = full_follower(make_cluster)
-    cluster.elect("C", after=LONG_AFTER)
-    cluster.settle()
-    cluster.nodes["B"].storage_reports.report(None)
-    cluster.settle()
-    cluster.elect("A", after=LONG_AFTER)
-    cluster.settle()
-    assert (cluster.nodes["A"].storage_reports.refusal() is None) is rule
+def test_a_report_that_is_not_repeated_expires(cluster):
+    """Release 0.4.0 withdraws its report only at the leader of that moment."""
+    report(cluster, "BC")
+    cluster.pump(rounds=round(storage_reports.REPORT_VALID_S / 0.1) + 1, step=0.1)
+    assert refusal(cluster) is None
 
 
-def test_a_voter_that_stays_full_tells_every_new_leader(make_cluster: MakeCluster) -> None:
-    cluster = full_follower(make_cluster)
-    cluster.elect("C", after=LONG_AFTER)
-    cluster.nodes["B"].storage_reports.report("still full")
-    cluster.settle()
-    assert cluster.nodes["C"].storage_reports.refusal() == "still full"
-    cluster.nodes["B"].storage_reports.report(None)
-    cluster.settle()
-    assert cluster.nodes["C"].storage_reports.refusal() is None
+def test_the_space_of_the_others_is_that_of_their_best_quorum(make_cluster, monkeypatch):
+    cluster = led(make_cluster, "ABCDE")
+    for name, free_bytes in zip("ABCDE", (99, 10, 20, 30, 40), strict=True):
+        monkeypatch.setattr(cluster.nodes[name].store, "free_disk_bytes", lambda free_bytes=free_bytes: free_bytes)
+    report(cluster, "")
+    reports = cluster.nodes["A"].storage_reports
+    assert reports.free_bytes_of_others() == 20
+    cluster.crash("E")
+    assert reports.free_bytes_of_others() == 10
+    cluster.crash("D")
+    assert reports.free_bytes_of_others() == 0

@@ -216,7 +216,7 @@ def leads(cluster: Cluster) -> bool:
 def is_full(cluster: Cluster) -> bool:
     cluster.nodes["A"].receive("O", {"type": "storage", "refusal": "the disk of O is full"})
     cluster.tick("A")
-    return bool(cluster.nodes["A"].storage_reports._refusals)
+    return "O" in cluster.nodes["A"].storage_reports._reports
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import tracemalloc
+import weakref
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -64,3 +65,15 @@ async def test_inspections_keep_a_bounded_amount_of_memory() -> None:
         async for _ in Inspection(InspectionRules(), FORMATS).of(data()):
             pass
     assert tracemalloc.get_traced_memory()[0] < KEPT_MAX_BYTES
+
+
+async def test_cycles_are_freed_again_and_again_in_a_process_that_takes_no_data(monkeypatch):
+    monkeypatch.setattr(garbage, "_PERIOD_MIN_S", 0.01)
+    monkeypatch.setattr(garbage, "_CPU_SHARE_MAX", 0.5)
+    garbage.collect_periodically(0.01)
+    for _ in range(2):
+        cycle = asyncio.Event()
+        cycle.itself = cycle
+        reference = weakref.ref(cycle)
+        del cycle
+        await until(lambda reference=reference: reference() is None, "the garbage collection")

@@ -58,7 +58,7 @@ async def test_a_leader_with_a_slow_disk_hands_over_to_a_gateway_and_not_to_a_wi
         def has_left():
             for _ in range(6):
                 replica.raft.pace.committed(60)
-                replica._committed(60)
+                replica.succession.record_commit(60)
             return not replica.raft.is_leader
 
         await until(has_left, "a to hand over")

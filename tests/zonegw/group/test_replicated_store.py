@@ -39,6 +39,9 @@ class Log:
 
     def refusal(self) -> None: ...
 
+    def free_bytes_of_others(self) -> int:
+        return 0
+
     def damaged(self, table: str) -> None:
         raise AssertionError(table)
 

@@ -1,0 +1,96 @@
+"""A leader that stays much slower than its followers transfers leadership; equally slow voters keep their leader."""
+
+import pytest
+
+from raftreg.config import Limits, Timing
+from raftreg.peer.proposer import ENTRY_COMMANDS_MIN
+from raftreg.peer.succession import Succession
+from tests.raftreg.raft.harness import led
+from tests.raftreg.raft.services import Services, entries, go_on, written
+
+
+class Voters:
+    """Real nodes on a virtual clock, whose housekeeping the test runs. A leads at first."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.blocked_s = dict.fromkeys(cluster.nodes, 0.0)
+        self.successions = {}
+        for name, node in cluster.nodes.items():
+            leadership = Services(cluster, name).leadership
+            self.successions[name] = Succession(
+                node, Limits(), Timing(), can_lead=leadership.is_able, is_fit=leadership.is_fit
+            )
+        self.run(10)
+
+    def run(self, seconds, *, leader=0.0, commit_s=None, **blocked):
+        """Return the successors. `blocked` has the blocked share of voters, `leader` that of any leader."""
+        successors = []
+        for _ in range(seconds):
+            self.cluster.pump(rounds=5, step=0.2)
+            for name, node in self.cluster.nodes.items():
+                self.blocked_s[name] += blocked.get(name, leader if node.is_leader else 0.0)
+                node.slowness.sample(self.blocked_s[name])
+                if commit_s:
+                    node.pace.committed(commit_s[name])
+                    self.successions[name].record_commit(commit_s[name])
+                if transfer := self.successions[name].decide():
+                    node.slowness.record_resignation()
+                    assert node.transfer_leadership(transfer.to)
+                    successors.append(transfer.to)
+        return successors
+
+
+@pytest.fixture
+def voters(make_cluster):
+    return Voters(led(make_cluster, compares_clocks=True))
+
+
+def test_a_blocked_leader_chooses_the_quickest_voter_and_says_what_is_wrong(voters):
+    assert voters.run(20, A=0.9, B=0.2) == ["C"]
+    assert voters.cluster.nodes["C"].is_leader
+    assert "A waits for its CPU or disk for 90 %" in voters.successions["A"].error()
+    assert voters.run(20, C=0.9) == ["B"]
+    assert voters.successions["A"].error() is None
+
+
+@pytest.mark.parametrize("followers", [0.3, 0.9])
+def test_a_leader_stays_if_its_followers_are_slow_too(voters, followers):
+    assert voters.run(30, A=0.9, B=followers, C=followers) == []
+
+
+def test_a_leader_stays_through_short_stalls(voters):
+    for _ in range(5):
+        assert voters.run(4, A=1.0) + voters.run(1) == []
+
+
+def test_slowness_that_comes_with_leadership_causes_one_transfer(voters):
+    assert len(voters.run(200, leader=0.9)) == 1
+    voters.run(70)
+    assert len(voters.run(20, leader=0.9)) == 1
+
+
+@pytest.mark.parametrize(("quickest_s", "successors"), [(0.002, ["C"]), (0.1, [])])
+def test_a_nearly_idle_leader_with_a_lagging_disk_gives_way_to_a_much_quicker_one(voters, quickest_s, successors):
+    assert voters.run(30, commit_s={"A": 0.12, "B": 0.12, "C": quickest_s}) == successors
+
+
+def test_a_voter_without_space_does_not_succeed_a_slow_leader(voters):
+    successors = []
+    for _ in range(10):
+        voters.cluster.nodes["C"].storage_reports.report("full")
+        successors += voters.run(1, A=0.9, B=0.2)
+    assert successors == ["B"]
+
+
+@pytest.mark.parametrize(("command_s", "entry_count"), [(1e-5, 1), (1.9e-4, 2), (1.0, 4)])
+async def test_commands_that_are_slow_to_apply_get_smaller_entries(make_cluster, command_s, entry_count):
+    cluster = led(make_cluster)
+    leader = Services(cluster, "A")
+    leader.proposer.record_apply(100, 100 * command_s)
+    values = [str(number) for number in range(4 * ENTRY_COMMANDS_MIN)]
+    writes = [leader.write(value) for value in values]
+    await go_on(cluster, 1.0)
+    assert not any(write.waits for write in writes)
+    assert written(cluster, "A") == values
+    assert len(entries(cluster, "A")) == entry_count

@@ -120,6 +120,9 @@ class Leadership:
     def no_quorum(self) -> errors.NoQuorum:
         """The refusal of a request that found no leader in time; it names the voters without a link."""
         away = [peer for peer in self._raft.others if not self._raft.is_connected(peer)]
+        if self._raft.leader is not None and reaches_majority(self._raft):
+            message = f"no majority has confirmed the leader {self._raft.leader} in time; the voters may be overloaded"
+            return errors.NoQuorum(message, not_connected=away)
         return errors.NoQuorum(f"{self._raft.name} knows no leader: {why_no_leader(self._raft)}", not_connected=away)
 
     def _situation(self) -> tuple[int, str | None, bool]:

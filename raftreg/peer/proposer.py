@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any
 
 import msgpack
@@ -68,6 +69,8 @@ class _Submission:
     size: int
     deadline: float
     future: asyncio.Future[list[Result]]
+    is_bulk: bool
+    """Several commands, or operations of a session, which must keep their order."""
     proposed: bool = field(default=False)
 
 
@@ -163,7 +166,8 @@ class Proposer:
                 f"{self._limits.entry_commands_max} commands and {self._limits.entry_bytes_max} bytes"
             )
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
-        return _Submission(packed, weight, size, deadline, future)
+        is_bulk = weight != 1 or commands[0]["op"] == "session_operation"
+        return _Submission(packed, weight, size, deadline, future, is_bulk)
 
     def _form_entries(self) -> None:
         """Append entries of waiting commands, in a leader's tick. During a leadership transfer nothing is appended,
@@ -179,24 +183,31 @@ class Proposer:
         self._entry_commands = int(min(max(fitting, ENTRY_COMMANDS_MIN), self._limits.entry_commands_max))
 
     def _gather(self) -> list[_Submission]:
+        """Take the submissions of the next entry from the queue: the oldest, then single commands, then bulk.
+
+        So an ID or a lease doesn't wait for the backlogs of all zones, and those still advance with every entry.
+        """
+        limits = self._limits
+        waiting = [submission for submission in self._waiting if not submission.future.done()]
         batch: list[_Submission] = []
-        size = commands = 0
-        while self._waiting:
-            submission = self._waiting[0]
+        size = 0
+        commands = 0
+        for submission in waiting[:1] + sorted(waiting[1:], key=attrgetter("is_bulk")):
             size += submission.size
             commands += submission.weight
-            if batch and (size > self._limits.entry_bytes_max or commands > self._entry_commands):
+            allowed = self._entry_commands
+            if waiting[0].is_bulk and not submission.is_bulk:
+                allowed = min(allowed + waiting[0].weight, limits.entry_commands_max)
+            if batch and (size > limits.entry_bytes_max or commands > allowed):
                 break
-            self._waiting.popleft()
-            if not submission.future.done():
-                batch.append(submission)
+            submission.proposed = True
+            batch.append(submission)
+        self._waiting = deque(submission for submission in waiting if not submission.proposed)
         return batch
 
     def _append(self, batch: list[_Submission]) -> None:
         if not batch:
             return
-        for submission in batch:
-            submission.proposed = True
         self._entry_counter += 1
         number = self._entry_counter
         self._in_flight[number] = batch

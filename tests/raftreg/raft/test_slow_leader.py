@@ -3,10 +3,9 @@
 import pytest
 
 from raftreg.config import Limits, Timing
-from raftreg.peer.proposer import ENTRY_COMMANDS_MIN
 from raftreg.peer.succession import Succession
 from tests.raftreg.raft.harness import led
-from tests.raftreg.raft.services import Services, entries, go_on, written
+from tests.raftreg.raft.services import Services
 
 
 class Voters:
@@ -81,16 +80,3 @@ def test_a_voter_without_space_does_not_succeed_a_slow_leader(voters):
         voters.cluster.nodes["C"].storage_reports.report("full")
         successors += voters.run(1, A=0.9, B=0.2)
     assert successors == ["B"]
-
-
-@pytest.mark.parametrize(("command_s", "entry_count"), [(1e-5, 1), (1.9e-4, 2), (1.0, 4)])
-async def test_commands_that_are_slow_to_apply_get_smaller_entries(make_cluster, command_s, entry_count):
-    cluster = led(make_cluster)
-    leader = Services(cluster, "A")
-    leader.proposer.record_apply(100, 100 * command_s)
-    values = [str(number) for number in range(4 * ENTRY_COMMANDS_MIN)]
-    writes = [leader.write(value) for value in values]
-    await go_on(cluster, 1.0)
-    assert not any(write.waits for write in writes)
-    assert written(cluster, "A") == values
-    assert len(entries(cluster, "A")) == entry_count

@@ -96,8 +96,8 @@ DRAIN_MAX_S = 180.0
 BACKLOG_BACKUPS = 300
 # The time that they add to a run at most. The checker's bound is lower.
 BACKLOG_MAX_S = 900.0
-# One round of all faults takes three minutes on two idle cores.
-ROUND_MAX_S = 400.0
+# One round of all faults takes up to ten minutes on two idle cores.
+ROUND_MAX_S = 1200.0
 # Between two status requests to every process of a cluster.
 LOOK_S = 0.1
 # Between two readings of all files of a group.

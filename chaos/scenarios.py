@@ -10,7 +10,7 @@ import contextlib
 import shutil
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -87,7 +87,7 @@ async def run(
     limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H, "deletions_look_s": config.DELETIONS_LOOK_S}
     cluster = made_by(
         plan.directory / "cluster",
-        plan.shape,
+        replace(plan.shape, by_name=any(fault.needs_names for fault in plan.faults)),
         gateway_limits=limits,
         wan_seed=plan.seed,
         peer_limits={

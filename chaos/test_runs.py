@@ -42,7 +42,7 @@ def one_group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnder
 
 
 def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[ClusterUnderTest]:
-    made = ClusterUnderTest(directories.mktemp("chaos") / "cluster", shape)
+    made = ClusterUnderTest(directories.mktemp("chaos") / "cluster", replace(shape, by_name=True))
     made.start()
     yield made
     made.stop()

@@ -21,6 +21,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
+from chaos.checker.validators.availability import EXPECTATION, check_availability
 from chaos.checker.validators.catch_up import CatchUp, check_catch_ups
 from chaos.checker.validators.dedup import check_dedup
 from chaos.checker.validators.feeds import check_feeds
@@ -98,6 +99,8 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         *check_dedup(operations, histories),
         *of_servers,
     ]
+    if any(operation.kind == EXPECTATION for operation in operations):
+        checks.append(check_availability(operations))
     if evidence.night:
         checks += check_night(operations, evidence.night)
     if evidence.catch_ups:

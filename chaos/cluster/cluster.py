@@ -174,7 +174,7 @@ class Cluster:
 
     def dialled(self) -> dict[str, str]:
         """The address to connect to, by name of the link."""
-        return self._links.addresses() if self._links else self.wiring.link_upstreams()
+        return self.wiring.named(self._links.addresses()) if self._links else self.wiring.link_upstreams()
 
     def start_console(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Run `raftreg console` beside the cluster, and wait until it listens. Raises ClusterError."""

@@ -1,21 +1,24 @@
-/* LD_PRELOAD shim: disks that sync late or say that they are full, and a wall clock that is wrong.
+/* LD_PRELOAD shim: disks that sync late or say that they are full, a wall clock that is wrong, and bad DNS.
  *
- * The file that $DISTURBANCE names holds three numbers of eight bytes, which may change at any time: microseconds that
- * every sync takes longer, nanoseconds that the wall clock is ahead, and 1 where the file system says that no space is
- * left. The file is mapped at the first call, so that asking costs nothing. Monotonic clocks stay right, as they do on
+ * The file that $DISTURBANCE names holds the numbers of the enum below. Each has eight bytes, and may change at any
+ * time. The file is mapped at the first call, so that asking costs nothing. Monotonic clocks stay right, as they do on
  * a machine whose clock is set. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <netdb.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/statvfs.h>
 #include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { SYNC_DELAY_US, CLOCK_AHEAD_NS, DISK_FULL, NUMBERS };
+enum { SYNC_DELAY_US, CLOCK_AHEAD_NS, DISK_FULL, LOOKUP_DELAY_US, LOOKUPS_FAIL, NUMBERS };
+/* A call that waits notices so soon that its fault has healed. */
+enum { WAIT_STEP_US = 200000 };
 static const int64_t NOTHING[NUMBERS];
 
 static const volatile int64_t *disturbance(void) {
@@ -29,16 +32,17 @@ static const volatile int64_t *disturbance(void) {
     return mapped;
 }
 
-static void wait_for_disk(void) {
-    int64_t us = disturbance()[SYNC_DELAY_US];
-    if (us > 0) usleep((useconds_t)us);
+static void wait_for(int delay) {
+    int64_t left_us;
+    for (int64_t waited_us = 0; (left_us = disturbance()[delay] - waited_us) > 0; waited_us += WAIT_STEP_US)
+        usleep((useconds_t)(left_us < WAIT_STEP_US ? left_us : WAIT_STEP_US));
 }
 
 #define SLOW(name)                                                  \
     int name(int descriptor) {                                      \
         static int (*real)(int);                                    \
         if (real == NULL) real = (int (*)(int))dlsym(RTLD_NEXT, #name); \
-        wait_for_disk();                                            \
+        wait_for(SYNC_DELAY_US);                                    \
         return real(descriptor);                                    \
     }
 
@@ -84,3 +88,17 @@ int gettimeofday(struct timeval *restrict out, void *restrict zone) {
 
 FULL(statvfs, statvfs)
 FULL(statvfs64, statvfs64)
+
+/* Both names of disturbances.py stand for loopback. Only the one that plays a name in DNS is disturbed. */
+int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
+    static __typeof__(getaddrinfo) *real;
+    if (real == NULL) real = (__typeof__(getaddrinfo) *)dlsym(RTLD_NEXT, "getaddrinfo");
+    if (name == NULL || (hints != NULL && hints->ai_flags & AI_NUMERICHOST)) return real(name, service, hints, found);
+    int is_in_dns = strcmp(name, NAME_IN_DNS) == 0;
+    if (is_in_dns) {
+        wait_for(LOOKUP_DELAY_US);
+        if (disturbance()[LOOKUPS_FAIL]) return EAI_AGAIN;
+    }
+    if (is_in_dns || strcmp(name, NAME_IN_HOSTS_FILE) == 0) name = "127.0.0.1";
+    return real(name, service, hints, found);
+}

@@ -1,4 +1,4 @@
-"""Effects on the disk and the clock of a running process, by a preloaded library (`disturbance.c`)."""
+"""Effects on the disk, clock and name lookups of a running process, by a preloaded library (`disturbance.c`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from pathlib import Path
 from chaos import config
 
 SOURCE = Path(__file__).with_name("disturbance.c")
-_NUMBERS = struct.Struct("qqq")
+_NUMBERS = struct.Struct("qqqqq")
+# The name whose lookups can be disturbed. Operators' commands run without the library, and must resolve it too.
+NAME_IN_DNS = "localhost"
+# The library always resolves this name at once.
+NAME_IN_HOSTS_FILE = "keystone.localhost"
 
 
 class Disturbances:
@@ -30,11 +34,12 @@ class Disturbances:
         """Compile the library. Returns the reason if that is impossible."""
         compiler = shutil.which("cc") or shutil.which("gcc")
         if compiler is None or not sys.platform.startswith("linux"):
-            return "slow disks and wrong clocks need a preloaded library, hence Linux and a C compiler"
+            return "slow disks, wrong clocks and bad DNS need a preloaded library, hence Linux and a C compiler"
         if " " in str(self._directory):
             return f"a library can't be preloaded from {self._directory}, which contains a space"
         self._directory.mkdir(parents=True, exist_ok=True)
         command = [compiler, "-shared", "-fPIC", "-O1", "-o", str(self._library), str(SOURCE), "-ldl"]
+        command += [f'-DNAME_IN_DNS="{NAME_IN_DNS}"', f'-DNAME_IN_HOSTS_FILE="{NAME_IN_HOSTS_FILE}"']
         done = subprocess.run(command, capture_output=True, text=True, timeout=config.COMPILE_TIMEOUT_S, check=False)
         return None if done.returncode == 0 else f"the library can't be compiled: {done.stderr.strip()}"
 
@@ -44,11 +49,22 @@ class Disturbances:
             return {}
         numbers = self._directory / name
         if not numbers.exists():
-            numbers.write_bytes(_NUMBERS.pack(0, 0, 0))
+            numbers.write_bytes(bytes(_NUMBERS.size))
         return {"LD_PRELOAD": str(self._library.resolve()), "DISTURBANCE": str(numbers.resolve())}
 
-    def set(self, name: str, *, sync_delay_ms: int = 0, clock_ahead_s: int = 0, disk_full: bool = False) -> None:
-        """Set the effects on a process. Omitted ones end."""
-        packed = _NUMBERS.pack(sync_delay_ms * 1000, clock_ahead_s * 1_000_000_000, int(disk_full))
+    def set(
+        self,
+        name: str,
+        *,
+        sync_delay_ms: int = 0,
+        clock_ahead_s: int = 0,
+        disk_full: bool = False,
+        lookup_delay_s: int = 0,
+        lookups_fail: bool = False,
+    ) -> None:
+        """Set the effects on a process. Omitted ones end, also for calls that are waiting."""
+        packed = _NUMBERS.pack(
+            sync_delay_ms * 1000, clock_ahead_s * 1_000_000_000, disk_full, lookup_delay_s * 1_000_000, lookups_fail
+        )
         with (self._directory / name).open("r+b") as file:
             file.write(packed)

@@ -1,6 +1,6 @@
 """Small file systems in image files on loop devices, so that the disk of one process can be full or lose power.
 
-Where they can't be mounted, `missing` contains the reason.
+A directory can also be made read-only. Where nothing can be mounted, `missing` contains the reason.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from chaos import config
@@ -30,6 +31,7 @@ class SmallDisks:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._images: dict[Path, Path] = {}
+        self._read_only: set[Path] = set()
         self._numbers = itertools.count()
         self.missing = self._try()
 
@@ -58,7 +60,7 @@ class SmallDisks:
         aside = _aside(store)
         if store in self._images:
             if not aside.exists():
-                (store / _FILLER).unlink(missing_ok=True)
+                self.remove_filler(store)
                 _copy(store, aside)
             self.remove(store)
         if aside.exists():
@@ -75,6 +77,32 @@ class SmallDisks:
         finally:
             os.close(handle)
 
+    def remove_filler(self, store: Path) -> None:
+        """Undo `fill`."""
+        (store / _FILLER).unlink(missing_ok=True)
+
+    @contextlib.contextmanager
+    def frozen(self, place: Path) -> Iterator[None]:
+        """Block all writes to the small disk at `place` during the block. Raises ProcessError."""
+        if place not in self._images:
+            raise ProcessError(f"{place} is no small disk, and freezing it would stop a file system of the host")
+        _run("fsfreeze", "--freeze", str(place))
+        try:
+            yield
+        finally:
+            _run("fsfreeze", "--unfreeze", str(place))
+
+    def make_read_only(self, directory: Path) -> None:
+        """Mount any directory read-only over itself. Files that are open stay writable. Raises ProcessError."""
+        _run("mount", "--bind", "-o", "ro", str(directory), str(directory))
+        self._read_only.add(directory)
+
+    def make_writable(self, directory: Path) -> None:
+        """Undo `make_read_only`, if it has succeeded. Raises ProcessError."""
+        if directory in self._read_only:
+            _run("umount", "--lazy", str(directory))
+            self._read_only.remove(directory)
+
     def lose_power(self, *places: Path) -> None:
         """Leave of these unused disks what has reached the device, without what is only in the kernel's memory. They
         replay their journals, as after a power failure. Raises ProcessError."""
@@ -86,7 +114,9 @@ class SmallDisks:
             self._images[place] = image
 
     def remove_all(self) -> None:
-        """Unmount all, and delete their contents."""
+        """Unmount all, and delete the contents of the small disks."""
+        for directory in list(self._read_only):
+            self.make_writable(directory)
         for place in list(self._images):
             self.remove(place)
 

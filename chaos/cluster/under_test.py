@@ -15,6 +15,7 @@ from chaos import config
 from chaos.checker.parked import ParkedWrite, parked_write
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
+from chaos.cluster.mock_keystone import MockKeystone
 from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.small_disks import SmallDisks
 from chaos.cluster.wan.profiles import PROFILES
@@ -29,7 +30,7 @@ GUEST_USER, GUEST_PROJECT = "guest", "guest"
 class Shape:
     """The number of voters (3 or 5) and observers, and the zones. `groups`: the zones with three gateways instead of
     one. `cut_off`: the zone that is isolated for as long as faults are injected. `link`: the name of the
-    packet-level link of the last zone."""
+    packet-level link of the last zone. `by_name`: processes use host names, and the zones have a Keystone."""
 
     peers: int = 3
     observers: int = 1
@@ -37,6 +38,7 @@ class Shape:
     groups: tuple[str, ...] = ()
     cut_off: str | None = None
     link: str | None = None
+    by_name: bool = False
 
 
 class ClusterUnderTest(Cluster):
@@ -59,6 +61,8 @@ class ClusterUnderTest(Cluster):
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
+        self.wiring.by_name = shape.by_name and not (shape.link or self.disturbances.missing)
+        self._keystone: MockKeystone | None = None
         self._parked_on_lost_disks: list[ParkedWrite] = []
 
     @property
@@ -97,7 +101,10 @@ class ClusterUnderTest(Cluster):
             self.isolate(zone)
 
     def prepare(self) -> None:
-        """As in Cluster. Also creates the tokens of the second tenant."""
+        """As in Cluster. Also creates the tokens of the second tenant, and starts Keystone if there is one."""
+        if self.wiring.by_name:
+            self._keystone = MockKeystone(self.base)
+            self.wiring.keystone = self._keystone.settings
         super().prepare()
         for gateway in self.gateways:
             tokens = self.wiring.gateway_dir(gateway) / "tokens.json"
@@ -112,6 +119,8 @@ class ClusterUnderTest(Cluster):
     def stop(self) -> None:
         """As in Cluster. Removes the small disks with their contents."""
         super().stop()
+        if self._keystone is not None:
+            self._keystone.close()
         self.small_disks.remove_all()
 
     def store_of(self, name: str) -> Path:
@@ -220,7 +229,7 @@ class ClusterUnderTest(Cluster):
 
     def begin_anew(self) -> None:
         """Start the peers after a change of voters or epoch, then the observers with empty stores."""
-        self.wiring.write_peers(self.links.addresses())
+        self.wiring.write_peers(self.dialled())
         self.start_and_wait(*self.peers)
         for observer in self.observers:
             self.rejoin(observer, "--replace")

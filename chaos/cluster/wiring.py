@@ -28,6 +28,7 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
+from chaos.cluster.disturbances import NAME_IN_DNS
 from chaos.cluster.links import Links
 from chaos.cluster.ports import HOST, Reservation, split
 from chaos.cluster.processes import ProcessError, run_module
@@ -64,6 +65,8 @@ class Wiring:
 
     `groups` has the number of gateways by zone, for zones that are groups. The peers of gateway fra-1 are fra-1a,
     fra-1b and so on. Each has a directory with zonegw.toml, group/ and data/; that of fra-1 has only the tokens.
+
+    With `by_name`, the addresses of links have a host name. `keystone` is the table [auth.keystone] of all gateways.
     """
 
     base: Path
@@ -78,6 +81,8 @@ class Wiring:
     stores: Sequence[Mapping[str, Any]] = ()
     image_settings: Mapping[str, Any] = field(default_factory=dict)
     wan: Mapping[str, WanLink] = field(default_factory=dict)
+    by_name: bool = False
+    keystone: Mapping[str, Any] = field(default_factory=dict)
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -195,7 +200,13 @@ class Wiring:
         upstreams = self.link_upstreams()
         if links is None:
             return upstreams
-        return {name: links.create(name, to, self._proxy_host(name)) for name, to in upstreams.items()}
+        return self.named({name: links.create(name, to, self._proxy_host(name)) for name, to in upstreams.items()})
+
+    def named(self, addresses: dict[str, str]) -> dict[str, str]:
+        """The addresses of links as processes dial them: with a host name if the cluster is wired `by_name`."""
+        if not self.by_name:
+            return addresses
+        return {link: address.replace(HOST, NAME_IN_DNS) for link, address in addresses.items()}
 
     def _proxy_host(self, link: str) -> str:
         if not self.wan:
@@ -295,6 +306,9 @@ class Wiring:
             group=self._group_table(name) if in_group else None,
         )
         text = text.replace("[images]\n", f"[images]\n{to_toml(self.image_settings)}")
+        if self.keystone:
+            text = text.replace('methods = ["tokens"]', 'methods = ["tokens", "keystone"]')
+            text += f"\n[auth.keystone]\n{to_toml(self.keystone)}"
         text += "".join(f"\n[[stores]]\n{to_toml(store)}" for store in self.stores)
         write_private(path / "zonegw.toml", text)
 

@@ -1,6 +1,6 @@
 """Ways to break a running cluster. `known` lists them by name.
 
-fault             the interface: `available`, `aim`, `inject`, `heal`
+fault             the interface: `available`, `aim`, `inject`, `observe`, `heal`
 sequence          injects the faults of one run, in the order of `schedule`
 kill              SIGKILL, also under a measured load
 pause             SIGSTOP
@@ -13,4 +13,5 @@ rolled_back_zone  a rolled-back store of a gateway
 rebuilds          the registry restored from a backup, or with other voters
 operations        stops, leadership transfers and backups
 group             one gateway of a zone that has several
+gray              parts that half work, with a check that the others keep serving
 """

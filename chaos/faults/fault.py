@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from chaos.cluster.under_test import ClusterUnderTest
+from chaos.workloads.workload import Site
 
 
 @dataclass(frozen=True)
@@ -22,8 +23,8 @@ class Aim:
 class Fault(ABC):
     """One way to break a cluster. An object is used for one injection.
 
-    All methods block and run in a thread. `heal` undoes exactly what `inject` did, also after a failed `inject`. It may
-    return before started processes are ready.
+    All methods but `observe` block and run in a thread. `heal` undoes exactly what `inject` did, also after a failed
+    `inject`. It may return before started processes are ready.
     """
 
     name: ClassVar[str]
@@ -35,6 +36,8 @@ class Fault(ABC):
     """Needs no link between a zone and the registry, and heals none."""
     longer_s: ClassVar[float] = 0.0
     """How much longer than other faults it stays in force."""
+    needs_names: ClassVar[bool] = False
+    """The processes must address each other by host names."""
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
         """None if the fault can be injected in this cluster, or else the reason."""
@@ -47,6 +50,10 @@ class Fault(ABC):
     @abstractmethod
     def inject(self, cluster: ClusterUnderTest) -> None:
         """Break the target."""
+
+    async def observe(self, site: Site) -> None:
+        """Record in the history how the cluster behaves. The fault stays in force until this returns."""
+        return
 
     @abstractmethod
     def heal(self, cluster: ClusterUnderTest) -> None:

@@ -14,6 +14,7 @@ from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
 
+NO_GROUP = "no zone has several gateways (GROUPS=1 makes one)"
 # Before the balancer drops a silent gateway, every client has sent it a request. They write again when that has ended.
 _STUCK_S = config.REQUEST_MAX_S
 
@@ -25,7 +26,7 @@ class OfGroup(Fault):
     _group: Group
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
-        return None if cluster.wiring.groups else "no zone has several gateways (GROUPS=1 makes one)"
+        return None if cluster.wiring.groups else NO_GROUP
 
     def _choose_group(self, cluster: ClusterUnderTest, chance: random.Random) -> Group:
         self._group = chance.choice([*cluster.groups.values()])

@@ -8,6 +8,7 @@ from chaos.faults import group
 from chaos.faults.disk_and_clock import ClockAhead, ClockOffset, SlowSync
 from chaos.faults.fault import Fault
 from chaos.faults.full_disk import FullDisk
+from chaos.faults.gray import disks, dns, slow_leader
 from chaos.faults.kill import Kill, RestartAll
 from chaos.faults.operations import BackupUnderLoad, Stop, Transfer
 from chaos.faults.partition import LeaderAlone, MajorityRing, OneWay, ZoneAlone, ZoneFromPeer
@@ -25,6 +26,9 @@ _ALL: tuple[type[Fault], ...] = (
     WipedDisk, RolledBackDisk, CorruptedFile, RolledBackZone, Restore, VoterChange,
     group.KillLeader, group.KillFollower, group.PauseLeader, group.PauseFollower, group.IsolateLeader,
     group.IsolateFollower, group.WipeLeader, group.WipeFollower, group.RollingRestart, group.TransferLeadership,
+    dns.DnsAndBreak, dns.DnsInPartition, slow_leader.StarvedLeader, slow_leader.SlowSyncLeader, disks.FullFollower,
+    disks.HungDisk, disks.ReadOnlyStore, dns.GroupDnsAndBreak, slow_leader.GroupStarvedLeader,
+    slow_leader.GroupSlowSyncLeader, disks.GroupFullFollower, disks.GroupHungDisk, disks.GroupReadOnlyStore,
 )  # fmt: skip
 FAULTS = {fault.name: fault for fault in _ALL}
 

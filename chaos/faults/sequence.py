@@ -85,9 +85,10 @@ class FaultSequence:
                 for fault, aim in aimed:
                     records.append(await self._inject(fault, aim, noted))
                 self._progress(", ".join(f"{one.name}: {one.target}" for one in records))
-                await _sleep_until(
-                    min(max(until, time.monotonic() + config.FAULT_MIN_S), time.monotonic() + step.lasts_s)
-                )
+                end = min(max(until, time.monotonic() + config.FAULT_MIN_S), time.monotonic() + step.lasts_s)
+                for fault, _ in aimed:
+                    await fault.observe(self._site)
+                await _sleep_until(end)
                 await asyncio.sleep(max(fault.longer_s for fault, _ in aimed))
             except (LinkError, ProcessError, ClusterError) as error:
                 self.troubles.append(f"step {step.number} ({', '.join(step.faults)}): {error}")

@@ -11,6 +11,7 @@ from itertools import pairwise
 
 from chaos import config
 from chaos.checker.history import FAIL, INFO, OK, Operation
+from chaos.checker.validators.availability import EXPECTATION, PROBE
 from chaos.checker.validators.offline import FAULT
 
 OUTCOMES = (OK, FAIL, INFO)
@@ -19,7 +20,7 @@ HEALING = "healing"
 
 def is_request(operation: Operation) -> bool:
     """Whether a client asked it: not a fault, nor what a consumer of the feed has read."""
-    return operation.kind not in (FAULT, HEALING, "feed")
+    return operation.kind not in (FAULT, HEALING, EXPECTATION, PROBE, "feed")
 
 
 def ended(operation: Operation) -> float:

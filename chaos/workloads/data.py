@@ -50,9 +50,7 @@ class Data(Workload):
         await create(zone, new_uuid(chance), made)
         for one in made:
             data = chance.randbytes(chance.randint(BYTES_MIN, BYTES_MAX))
-            asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-            path = f"/v2/images/{one}/file"
-            if await zone.noted("upload", asked, "PUT", path, data=data, headers=OCTETS):
+            if await upload(zone, one, data):
                 stored.append(one)
 
     async def finish(self, site: Site) -> None:
@@ -63,6 +61,12 @@ class Data(Workload):
                 for one in self._stored.get(home, ()):
                     await arrived(abroad, one)
                     await download(abroad, one, promised=False)
+
+
+async def upload(zone: ZoneClient, uuid: str, data: bytes) -> bool:
+    """Send an image's data, and return whether they were acknowledged."""
+    asked = {"uuid": uuid, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+    return await zone.noted("upload", asked, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS) is not None
 
 
 async def download(zone: ZoneClient, one: str, *, promised: bool = True) -> Answer | None:

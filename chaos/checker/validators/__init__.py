@@ -12,5 +12,6 @@ peers       all peers hold the same state
 groups      each gateway of a zone has everything, and files have their copies
 servers     P12: a server that was reported safe comes back
 catch_up    P13: a connected zone catches up in time
+availability  healthy parts keep serving during a gray fault
 night       no request of the busy night fails without an excuse
 """

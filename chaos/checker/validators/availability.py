@@ -1,0 +1,48 @@
+"""While only a minority is impaired, the healthy parts keep serving.
+
+An `expectation` operation lasts while a gray fault is in force. It has the `fault`, the `service` that must go on, and
+the longest pause that is allowed, `pause_max_s`. Each `probe` operation is one attempt to use a `service`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import pairwise
+
+from chaos.checker.history import Operation
+from chaos.checker.results import Check
+
+EXPECTATION = "expectation"
+PROBE = "probe"
+
+
+def check_availability(operations: Sequence[Operation]) -> Check:
+    """Reject each expectation during which no probe of its service succeeded for longer than allowed."""
+    check = Check("healthy parts serve beside impaired ones", "P9")
+    probes = [operation for operation in operations if operation.kind == PROBE]
+    for operation in operations:
+        if operation.kind == EXPECTATION:
+            _check_expectation(check, operation, probes)
+    return check
+
+
+def longest_pause_s(began: float, successes: Sequence[float], ended: float) -> float:
+    """The longest time between `began` and `ended` without a success. All three are times of one clock."""
+    within = sorted(moment for moment in successes if began < moment < ended)
+    return max(later - earlier for earlier, later in pairwise([began, *within, ended]))
+
+
+def _check_expectation(check: Check, expectation: Operation, all_probes: Sequence[Operation]) -> None:
+    service = expectation.asked["service"]
+    allowed_s = expectation.asked["pause_max_s"]
+    subject = f"{expectation.asked['fault']}: {service}"
+    began, ended = expectation.invoked, expectation.completed
+    if not expectation.acknowledged or ended - began <= allowed_s:
+        check.unknown.append(f"{subject}: not observed for longer than the allowed pause of {allowed_s:g} s")
+        return
+    probes = [probe for probe in all_probes if probe.asked["service"] == service and began <= probe.invoked < ended]
+    pause_s = longest_pause_s(began, [probe.completed for probe in probes if probe.acknowledged], ended)
+    outcomes = Counter(probe.outcome for probe in probes)
+    sentence = f"{subject}: none for {pause_s:.1f} s, and the limit is {allowed_s:g} s; probes: {dict(outcomes)}"
+    check.verify(pause_s <= allowed_s, sentence, expectation.number)

@@ -1,0 +1,58 @@
+"""A mock of Keystone that accepts every token. It shows whether a gateway still reaches a service of its own zone."""
+
+from __future__ import annotations
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from chaos.cluster.disturbances import NAME_IN_HOSTS_FILE
+from chaos.cluster.ports import HOST
+from chaos.cluster.state_file import write_private
+
+_VISITOR = {"id": "visitor", "name": "visitor", "domain": {"id": "default", "name": "Default"}}
+_TOKEN = {"user": _VISITOR, "project": _VISITOR, "roles": [{"name": "reader"}], "expires_at": "2999-01-01T00:00:00Z"}
+
+
+class MockKeystone:
+    """Serves on loopback until `close`. `settings` are the table [auth.keystone] of a gateway."""
+
+    def __init__(self, directory: Path) -> None:
+        password_file = directory.resolve() / "keystone-password"
+        write_private(password_file, "any password")
+        self._server = ThreadingHTTPServer((HOST, 0), _Handler)
+        self.settings: dict[str, Any] = {
+            "url": f"http://{NAME_IN_HOSTS_FILE}:{self._server.server_port}/v3",
+            "user": "glance",
+            "project": "service",
+            "password_file": str(password_file),
+            "check_owners": False,
+        }
+        threading.Thread(target=self._server.serve_forever, name="mock keystone", daemon=True).start()
+
+    def close(self) -> None:
+        self._server.shutdown()
+        self._server.server_close()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    """Closes each connection after its response, so that the gateway needs Keystone's address again."""
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self._send_token(201)
+
+    def do_GET(self) -> None:
+        self._send_token(200)
+
+    def _send_token(self, status: int) -> None:
+        self.send_response(status)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("X-Subject-Token", "token of the gateway")
+        self.end_headers()
+        self.wfile.write(json.dumps({"token": _TOKEN}).encode())
+
+    def log_message(self, *_arguments: Any) -> None:
+        """Log nothing, because standard error shows the progress of the run."""

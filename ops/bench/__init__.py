@@ -19,4 +19,5 @@ programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp
 distance     latency and throughput with delay between the peers
 wan          drain, first copy and prefetch on packet-level links
+faults       the longest pause of writes under faults, beside etcd
 """

@@ -1,6 +1,6 @@
 """`make bench`: measure against an earlier release, etcd and Glance, and hold the figures against targets.
 
-    make bench                     everything, in 40 minutes; QUICK=1: in five minutes, with one short turn each
+    make bench                     everything, in 45 minutes; QUICK=1: in seven minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline e3e4e28"
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
@@ -12,6 +12,7 @@
     make bench ARGS=distance       latency and throughput with delay between the peers
     make bench ARGS=wan            drain, first copy and prefetch on four slow links, beside plain TCP; needs root
     make bench ARGS="wan --link dsl --work drain"
+    make bench ARGS=faults         the longest pause of writes under nine faults, beside etcd; needs root
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
 expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL
@@ -34,6 +35,7 @@ from chaos.checkout import commit
 from chaos.cluster.wan.profiles import PROFILES
 from ops.bench import baseline, data, etcd, glance, parts, report, targets, wan
 from ops.bench.dedup import run as dedup
+from ops.bench.faults import run as faults
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
@@ -63,11 +65,11 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     works = [*dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)), *dedup.WORKS]
-    works += wan.WORKS
+    works += [*wan.WORKS, *faults.WORKS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
-    parser.add_argument("--no-rivals", action="store_true", help="registry and gateway: without etcd and Glance")
+    parser.add_argument("--no-rivals", action="store_true", help="registry, gateway, faults: without etcd and Glance")
     parser.add_argument(
         "--baseline", type=_commit, default=targets.BASELINE_COMMIT, metavar="COMMIT",
         help="the earlier release (default %(default)s); against another, each target is to be no slower",
@@ -104,7 +106,7 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     if options.write:
         try:
-            for mark in (report.BEGIN, report.BEGIN_BACKUPS, report.BEGIN_WAN):
+            for mark in (report.BEGIN, report.BEGIN_BACKUPS, report.BEGIN_WAN, report.BEGIN_FAULTS):
                 report.around_generated(report.RESULTS, mark)
         except (OSError, ValueError) as error:
             parser.error(str(error))

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, until
+from chaos.cluster.programs import search_path
 from ops.bench import load, programs
 from ops.bench.load import BATCH, STORED, Numbers, System, new_uuid
 from ops.measure.connections import Grpc, WrongAnswer, connect, expect
@@ -28,7 +29,7 @@ MEMBERS = ("a", "b", "c")
 VALUE_BYTES = 300
 # The largest that etcd recommends. The default of 2 GiB could be reached in a long run.
 QUOTA_BYTES = 8 << 30
-_PUT, _RANGE, _TXN = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range", "Txn"))
+PUT, _RANGE, _TXN = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range", "Txn"))
 _STATUS = "/etcdserverpb.Maintenance/Status"
 # Without this option, which old releases lack, etcd serves gRPC with TLS through Go's slower general HTTP server.
 _SEPARATE_HTTP = "--listen-client-http-urls"
@@ -63,6 +64,12 @@ def integer_at(message: bytes, *path: int) -> int:
     return 0
 
 
+async def leads(connection: Grpc) -> bool:
+    """Whether the member at the other end is the leader."""
+    status = await connection.call(_STATUS, b"")
+    return integer_at(status, 4) == integer_at(status, 1, 2)  # leader, header.member_id
+
+
 class _Requests:
     def __init__(self, addresses: Sequence[str], context: ssl.SSLContext) -> None:
         self._addresses, self._context, self._numbers = addresses, context, Numbers()
@@ -83,10 +90,9 @@ class _Requests:
             with contextlib.suppress(OSError, WrongAnswer):
                 (connection,) = await connect(Grpc, address, self._context, 1)
                 with contextlib.closing(connection):
-                    status = await connection.call(_STATUS, b"")
-                if integer_at(status, 4) == integer_at(status, 1, 2):  # leader, header.member_id
-                    self._leader = address
-                    return True
+                    if await leads(connection):
+                        self._leader = address
+                        return True
         return False
 
     async def connect(self, count: int) -> list[Grpc]:
@@ -95,7 +101,7 @@ class _Requests:
         return await connect(Grpc, self._leader, self._context, count)
 
     async def put(self, connection: Grpc, key: bytes | None = None) -> None:
-        answer = await connection.call(_PUT, self._put(key or new_uuid()))
+        answer = await connection.call(PUT, self._put(key or new_uuid()))
         self._numbers.add(integer_at(answer, 1, 3))  # header.revision
 
     async def put_batch(self, connection: Grpc) -> None:
@@ -105,7 +111,7 @@ class _Requests:
         self._numbers.add(integer_at(answer, 1, 3))
 
     async def allocate(self, connection: Grpc) -> None:
-        self._numbers.add(integer_at(await connection.call(_PUT, self._next_id), 2, 4))  # prev_kv.version
+        self._numbers.add(integer_at(await connection.call(PUT, self._next_id), 2, 4))  # prev_kv.version
 
     async def read(self, connection: Grpc) -> None:
         key = next(self._to_read)
@@ -114,25 +120,37 @@ class _Requests:
 
 
 def install() -> Path:
-    """The program in PATH, or else that of conda-forge. Raises Missing."""
-    return programs.find(NAME, NAME)
+    """The program in PATH or of `make deps`, or else that of conda-forge. Raises Missing."""
+    return programs.find(NAME, NAME, map(Path, search_path().split(os.pathsep)))
+
+
+def version(program: Path) -> str:
+    return programs.run([program, "--version"]).split()[2]
+
+
+def issue_certificate(base: Path, hosts: list[str]) -> TlsFiles:
+    """Create an authority, and one certificate for all members and clients."""
+    authority = certificates.create_authority("bench")
+    # The role of an observer has the simplest certificate that is valid for a server and for a client.
+    return certificates.issue(authority, certificates.Subject(NAME, "observer"), base / "tls", hosts)
 
 
 @contextlib.asynccontextmanager
 async def running() -> AsyncIterator[System[Grpc]]:
     """A new cluster with the keys that are read. Raises Missing."""
     program = await asyncio.to_thread(install)
-    version = programs.run([program, "--version"]).split()[2]
     async with contextlib.AsyncExitStack() as stack:
         base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
         ports = {(name, use): Reservation() for name in MEMBERS for use in ("peer", "client", "http")}
         for port in ports.values():
             stack.callback(port.release)
-        authority = certificates.create_authority("bench")
-        # The role of an observer has the simplest certificate that is valid for a server and for a client.
-        tls = certificates.issue(authority, certificates.Subject(NAME, "observer"), base / "tls", [HOST])
-        members = _members(program, base, {key: f"https://{port.address}" for key, port in ports.items()}, tls)
-        requests = _Requests([ports[name, "client"].address for name in MEMBERS], _client_context(tls))
+        tls = issue_certificate(base, [HOST])
+        urls = {key: f"https://{port.address}" for key, port in ports.items()}
+        members = [
+            Process(f"etcd-{name}", command, log=base / f"{name}.log")
+            for name, command in commands(program, base, urls, tls).items()
+        ]
+        requests = _Requests([ports[name, "client"].address for name in MEMBERS], client_context(tls))
         await stack.enter_async_context(programs.serving(members, requests.find_leader))
         # After SIGTERM, a leader would wait for a successor.
         for member in members:
@@ -145,31 +163,33 @@ async def running() -> AsyncIterator[System[Grpc]]:
             load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
             load.READ: requests.read, load.SHARED_IDS: requests.allocate,
         }  # fmt: skip
-        yield System(NAME, version, members, requests.connect, works)
+        yield System(NAME, version(program), members, requests.connect, works)
 
 
-def _members(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: TlsFiles) -> list[Process]:
+def commands(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: TlsFiles) -> dict[str, list[str]]:
+    """The command of each member. `urls` are by member and use: peer, client, http, and optionally advertised."""
+    advertised = {name: urls.get((name, "advertised"), urls[name, "peer"]) for name in MEMBERS}
     has_separate_http = _SEPARATE_HTTP in programs.run([program, "--help"])
     shared = [
-        "--initial-cluster=" + ",".join(f"{name}={urls[name, 'peer']}" for name in MEMBERS),
+        "--initial-cluster=" + ",".join(f"{name}={advertised[name]}" for name in MEMBERS),
         f"--quota-backend-bytes={QUOTA_BYTES}", "--logger=zap", "--log-level=error",
     ]  # fmt: skip
     for side in ("", "peer-"):
         shared += [f"--{side}cert-file={tls.cert}", f"--{side}key-file={tls.key}"]
         shared += [f"--{side}trusted-ca-file={tls.ca}", f"--{side}client-cert-auth"]
-    members = []
+    members = {}
     for name in MEMBERS:
         own = [
             f"--name={name}", f"--data-dir={base / name}",
-            f"--listen-peer-urls={urls[name, 'peer']}", f"--initial-advertise-peer-urls={urls[name, 'peer']}",
+            f"--listen-peer-urls={urls[name, 'peer']}", f"--initial-advertise-peer-urls={advertised[name]}",
             f"--listen-client-urls={urls[name, 'client']}", f"--advertise-client-urls={urls[name, 'client']}",
             *([f"{_SEPARATE_HTTP}={urls[name, 'http']}"] if has_separate_http else []),
         ]  # fmt: skip
-        members.append(Process(f"etcd-{name}", [str(program), *own, *shared], log=base / f"{name}.log"))
+        members[name] = [str(program), *own, *shared]
     return members
 
 
-def _client_context(tls: TlsFiles) -> ssl.SSLContext:
+def client_context(tls: TlsFiles) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=tls.ca)
     context.load_cert_chain(tls.cert, tls.key)
     context.set_alpn_protocols(["h2"])

@@ -37,6 +37,7 @@ from ops.bench import (
     wrk,
 )
 from ops.bench.dedup import run as dedup
+from ops.bench.faults import run as faults
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
@@ -56,7 +57,7 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. `works` restricts the turns, and the parts `dedup` and `wan`, by name.
+    """The size of a run. `works` restricts the turns, and the parts `dedup`, `wan` and `faults`, by name.
 
     Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
     """
@@ -297,9 +298,12 @@ async def failover(plan: Plan, figures: Figures) -> None:
     outcome = await kills.run(plan.kills)
     figures.problems += outcome.problems
     pauses = outcome.figures["pauses"]
-    what = "SIGKILL of the leader to the next write, s"
     note = f"median of {len(pauses)}, {min(pauses):.2f} to {max(pauses):.2f}"
-    figures.targets.append(Target(what, statistics.median(pauses), targets.FAILOVER_S_MAX, False, note))
+    figures.targets.append(Target(targets.FAILOVER, statistics.median(pauses), targets.FAILOVER_S_MAX, False, note))
+
+
+async def pauses_under_faults(plan: Plan, figures: Figures) -> None:
+    await faults.measure(figures, plan.works, trials=plan.turns, with_etcd=plan.compares and plan.has_rivals)
 
 
 PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
@@ -316,4 +320,5 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "slow-disk": slow_disk,
     "backups": backups,
     "failover": failover,
+    "faults": pauses_under_faults,
 }

@@ -6,6 +6,7 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from statistics import median_high
 
 from ops.bench.load import (
     CREATE,
@@ -48,6 +49,7 @@ SLOW_SYNC_MS = 400
 # A GET that waited for such a sync would take at least twice as long.
 GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
 LEADER_CORES_MAX = 0.2
+FAILOVER = "SIGKILL of the leader to the next write, s"
 FAILOVER_S_MAX = 0.3
 WITHOUT_ELECTION_S_MIN = 3600.0
 WAN_AFTER_BASELINE_S_MAX = 10.0
@@ -179,6 +181,39 @@ class WanTransfer:
         ]
 
 
+@dataclass(frozen=True, order=True)
+class Pause:
+    """The longest time without an acknowledged write in one trial."""
+
+    seconds: float
+    is_lower_bound: bool = False
+
+    def __str__(self) -> str:
+        return f"over {self.seconds:.2f}" if self.is_lower_bound else f"{self.seconds:.2f}"
+
+
+@dataclass(frozen=True)
+class FaultPauses:
+    """The pauses of the registry and of etcd in all trials of one fault."""
+
+    fault: str
+    ours: Sequence[Pause]
+    etcd: Sequence[Pause] = ()
+
+    def __str__(self) -> str:
+        return f"{self.fault}, s: ours {', '.join(map(str, self.ours))}; etcd {', '.join(map(str, self.etcd)) or '-'}"
+
+    @property
+    def row(self) -> tuple[str, str, str]:
+        return self.fault, str(median_high(self.ours)), str(median_high(self.etcd)) if self.etcd else "-"
+
+    @property
+    def target(self) -> Target:
+        """Our median is no longer than etcd's."""
+        ratio = median_high(self.ours).seconds / median_high(self.etcd).seconds if self.etcd else None
+        return Target(f"{self.fault}: pause ÷ etcd", ratio, 1, False)
+
+
 @dataclass
 class Figures:
     """What a run has found. `versions` and `missing` are by system; the latter has the reasons."""
@@ -189,6 +224,7 @@ class Figures:
     targets: list[Target] = field(default_factory=list)
     costs: list[Cost] = field(default_factory=list)
     wan: list[WanTransfer] = field(default_factory=list)
+    pauses: list[FaultPauses] = field(default_factory=list)
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -223,12 +259,13 @@ class Figures:
         """With those of the costs, and that for elections: one misses it, but only an hour without any reaches it."""
         costs = [Target(one.what, one.ratio, one.limit, one.is_minimum) for one in self.costs if one.limit is not None]
         wan = [target for transfer in self.wan for target in transfer.targets]
+        pauses = [fault.target for fault in self.pauses]
         if not self.load_s:
-            return [*self.targets, *costs, *wan]
+            return [*self.targets, *costs, *wan, *pauses]
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN
         note = f"{self.elections} in {self.load_s:.0f} s of load"
         elections = Target("unplanned elections in an hour", self.elections if is_decided else None, 0, False, note)
-        return [*self.targets, *costs, *wan, elections]
+        return [*self.targets, *costs, *wan, *pauses, elections]
 
     def verdict(self) -> str:
         """One line. It ends with PASS only if there was no error, and every target was measured and reached."""

@@ -323,7 +323,7 @@ def tools() -> str:
     packages = {
         "curl": "curl", "debootstrap": "debootstrap", "git": "git", "groff": "groff-base", "ip": "iproute2",
         "jq": "jq", "mount": "mount", "openssl": "openssl", "pgrep": "procps", "systemd-analyze": "systemd",
-        "systemd-nspawn": "systemd-container",
+        "systemd-nspawn": "systemd-container", "nft": "nftables", "strace": "strace",
     }  # fmt: skip
     if missing := [package for name, package in packages.items() if program(name) is None]:
         _install_package(*missing, or_else=" ".join(missing))

@@ -429,13 +429,17 @@ class FilesystemStore:
         self.damaged = self.damaged - {key}
 
     async def delete(self, key: str) -> None:
-        """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent or
-        hangs."""
+        """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent, hangs
+        or fails."""
         if self.is_absent:
             raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
         # A short call first: deletes in other stores wait for this one.
         await self.size(key)
-        await self.disk.call(partial(self._remove, key), max_s=self._limits.file_sync_max_s)
+        try:
+            await self.disk.call(partial(self._remove, key), max_s=self._limits.file_sync_max_s)
+        except OSError as error:
+            self.recheck.set()
+            raise DataUnavailable(f"data store {self.name} can't delete data now", cause=error) from error
 
     def _remove(self, key: str) -> None:
         """Counts in its thread, because the caller may have given up."""

@@ -50,6 +50,8 @@ async def test_a_write_during_which_the_store_became_read_only_can_be_repeated_a
         read_only.setattr(os, "unlink", refuse)
         with pytest.raises(DataUnavailable):
             await store.write(key, pieces(b"data"))
+        with pytest.raises(DataUnavailable):
+            await store.delete(key)
     await store.check()
     assert (await store.write(key, pieces(b"data"))).size == 4
     await store.close()

@@ -1,6 +1,6 @@
 """The client of the benchmark. It writes to each voter in turn, on a fixed schedule and without retries.
 
-No write waits for an earlier one. So a pause is that of the servers, and doesn't depend on the client's timeout.
+No write waits for an earlier one, so a request that is stuck at an old leader doesn't extend a pause.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ops.measure.connections import WrongAnswer
 
 # The resolution of the measurement. Both systems together leave most of two cores idle at this rate.
 INTERVAL_S = 0.02
-# Longer than a write takes at a slow leader. It bounds the open connections to a hundred.
+# A later response doesn't count. This bounds the open connections to a hundred.
 _TIMEOUT_S = 2.0
 
 

@@ -55,11 +55,12 @@ from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.waiting import decision_of
 from raftreg.service import service_manager
 from raftreg.service.failed_start import stopped_on_failure
+from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
 from raftreg.storage.empty_disk import permit_file
-from raftreg.storage.errors import StoreError, full_disk
+from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
 from raftreg.upgraded_store import UpgradedStore
 from raftreg.wan.resolver import shared_resolver
@@ -73,7 +74,7 @@ def run(config: PeerConfig) -> int:
     if config.declared:
         config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     # Otherwise each restart by the supervisor would draw requests, and perhaps a snapshot, only to end again.
-    if problem := full_disk(config.data_dir):
+    if problem := full_disk_problem(config.data_dir):
         raise StoreError(problem)
     with only_server(config.data_dir):
         return uvloop.run(_serve(config), loop_factory=Loop)

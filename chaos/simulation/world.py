@@ -5,12 +5,14 @@ Only `run`, `deliver`, `move` and `pass_time` make progress. Each call is one ev
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import random
 import secrets
+import ssl
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,7 +26,7 @@ from raftreg.config import TlsFiles
 from raftreg.offline import recovery
 from raftreg.raft import clock
 from raftreg.service import age_clock
-from raftreg.wan.resolver import Resolver
+from raftreg.wan import outgoing
 
 START_S = 1000.0
 START_US = 1_700_000_000_000_000
@@ -33,9 +35,10 @@ DAY_US = 24 * 3_600_000_000
 TRACE_EVENTS_MAX = 400
 
 
-async def _name_as_address(_resolver: Resolver, host: str) -> tuple[str, ...]:
-    """Replace DNS: the simulated network connects processes by their names."""
-    return (host,)
+async def _connect_by_name(factory: Callable[[], Any], host: str, port: int, tls: ssl.SSLContext) -> Any:
+    """Replace DNS and sockets: the simulated network connects processes by their names."""
+    _, protocol = await asyncio.get_running_loop().create_connection(factory, host, port, ssl=tls)
+    return protocol
 
 
 class World:
@@ -62,7 +65,7 @@ class World:
         clocks = SimpleNamespace(**{**vars(time), "clock_gettime": self._machine_clock, "time": self._wall_clock})
         seeded = SimpleNamespace(**{**vars(secrets), "randbelow": random.randrange})
         patches: Patches = [(clock, "time", clocks), (age_clock, "time", clocks), (recovery, "secrets", seeded)]
-        patches = [*patches, (Resolver, "resolve", _name_as_address)]
+        patches = [*patches, (outgoing, "connect", _connect_by_name)]
         self._patches.enter_context(replaced([*patches, (clock, "_machine_age", self._age_clock)]))
 
     def close(self) -> None:

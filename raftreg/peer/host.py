@@ -213,7 +213,11 @@ class Host(ABC):
         cpu_s = time.process_time() - time.thread_time()
         is_computing = cpu_s - self._cpu_at_pulse_s >= _COMPUTING_MIN_S
         self._cpu_at_pulse_s = cpu_s
-        is_alive = self._ticks.stuck_s <= _COMMIT_PULSE_MAX_S if self._shares_disk else is_computing
+        if self._shares_disk:
+            is_alive = self._ticks.stuck_s <= _COMMIT_PULSE_MAX_S
+        else:
+            # A starved leader may be too slow even for its transfer. Without a pulse, an election replaces it.
+            is_alive = is_computing and not (self.raft.is_leader and now() - self._left_at < _LEAVE_RETRY_S)
         if not (self.raft.stalls.present_s and is_alive):
             return None
         return Busy(type="busy", term=self.raft.term, leader=self.raft.core.leader)

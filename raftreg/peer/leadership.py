@@ -263,7 +263,7 @@ class Leadership:
 
     def is_fit(self, peer: str) -> bool:
         """Whether another voter would keep leadership: it has not reported that it is slow or out of space."""
-        return not self._raft.slowness.is_unfit(peer) and peer not in self._raft.storage_reports.of_others()
+        return not self._raft.slowness.is_blocked(peer) and peer not in self._raft.storage_reports.of_others()
 
     def _unable(self, peer: str) -> str:
         if not self._raft.is_connected(peer):

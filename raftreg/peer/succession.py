@@ -19,7 +19,7 @@ _COMMITS_IN_A_ROW = 5
 _LAGGING_COMMIT_FRACTION = 1 / 6
 _SLOW_COMMIT_FRACTION = 1 / 2
 # A leader that is slow after so few samples has been slow since the clients found it.
-_SLOW_FROM_START_SAMPLES = SAMPLES + 3
+_SLOW_FROM_START_SAMPLES = SAMPLES + 5
 # After a transfer that didn't help, the leader stays until it has not been slow for this time.
 _FUTILE_S = 60.0
 
@@ -116,7 +116,12 @@ class Succession:
         return None
 
     def _first_fit(self, voters: Iterable[str]) -> str | None:
-        return next((voter for voter in voters if self._can_lead(voter) and self._is_fit(voter)), None)
+        """Choose a successor. A voter that has resigned is the last resort, and none for a leader that has too."""
+        slowness = self._raft.slowness
+        fit = [voter for voter in voters if self._can_lead(voter) and self._is_fit(voter)]
+        if slowness.own.has_resigned:
+            fit = [voter for voter in fit if not slowness.has_resigned(voter)]
+        return min(fit, key=slowness.has_resigned, default=None)
 
     def error(self) -> str | None:
         """Return a sentence for the status if this peer is slow."""

@@ -16,7 +16,8 @@ import lmdb
 
 from raftreg.raft.node import RaftNode
 from raftreg.raft.snapshots import Fatal
-from raftreg.storage.errors import DAMAGE, full_disk
+from raftreg.service.full_disk import full_disk_problem
+from raftreg.storage.errors import DAMAGE
 
 _WATCHDOG_PERIODS = 4
 # About as long as the commit and the messages that each further tick would cost all peers together.
@@ -141,7 +142,7 @@ class TickLoop:
         """Return the reason for ending the process after a tick has raised `error`."""
         if isinstance(error, DAMAGE):
             return str(self._raft.store.damaged(str(error)))
-        if isinstance(error, lmdb.Error) and (problem := full_disk(self._raft.store.path)):
+        if isinstance(error, lmdb.Error) and (problem := full_disk_problem(self._raft.store.path)):
             return problem
         return f"a tick failed: {error!r}"
 

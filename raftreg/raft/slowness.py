@@ -7,23 +7,24 @@ doesn't count, because a leader's load would move to its successor.
 from __future__ import annotations
 
 from collections import deque
-from statistics import median
 from typing import NamedTuple
 
 from raftreg.raft.clock import now
 
-SAMPLES = 5
-"""A voter is slow after so many slow samples in a row, of about a second each. A single pause is one sample."""
-# A slow voter runs for less than a quarter of the time, a quick voter for more than three quarters.
+SAMPLES = 3
+"""A voter is slow after so many slow samples in a row, of about a second each."""
+# A starved voter takes samples rarely, so a longer one counts twice. A single pause still isn't enough.
+_LONG_SAMPLE_S = 2.0
+# A slow voter runs for less than a quarter of the time, a quick voter for more than half of it.
 _SLOW_SHARE = 0.75
-_QUICK_SHARE = 0.25
+_QUICK_SHARE = 0.5
 RESIGNED_S = 60.0
 """A voter that gave up leadership for a fault of its own is not preferred for this time. It may look healthy only
 because it has less to do."""
 
 
 class Report(NamedTuple):
-    """What a voter tells the others about its speed."""
+    """What a voter tells the others about its speed. `blocked_share` is that of its worst recent sample."""
 
     blocked_share: float
     has_resigned: bool
@@ -44,6 +45,8 @@ class Slowness:
         elapsed_s = now() - self._sampled_at
         if elapsed_s > 0:
             self._shares.append(min(1.0, (blocked_s - self._blocked_s) / elapsed_s))
+        if elapsed_s >= _LONG_SAMPLE_S:
+            self._shares.append(self._shares[-1])
         self._sampled_at = now()
         self._blocked_s = blocked_s
 
@@ -60,7 +63,7 @@ class Slowness:
 
     @property
     def own(self) -> Report:
-        return Report(median(self._shares), now() < self._resigned_until)
+        return Report(max(self._shares), now() < self._resigned_until)
 
     @property
     def is_slow(self) -> bool:
@@ -71,11 +74,13 @@ class Slowness:
         return any(report.has_resigned for report in self._reports.values())
 
     def quick_voters(self) -> list[str]:
-        """Return the other voters that are hardly blocked, the quickest first. Releases up to 0.4.0 don't report."""
+        """Return the other voters that mostly run, the quickest first. Releases up to 0.4.0 don't report."""
         quick = (voter for voter, report in self._reports.items() if report.blocked_share < _QUICK_SHARE)
         return sorted(quick, key=self._reports.__getitem__)
 
-    def is_unfit(self, voter: str) -> bool:
-        """Whether another voter has reported that it is slow, or has resigned."""
-        report = self._reports.get(voter)
-        return report is not None and (report.has_resigned or report.blocked_share >= _SLOW_SHARE)
+    def is_blocked(self, voter: str) -> bool:
+        """Whether another voter has reported a slow sample."""
+        return voter in self._reports and self._reports[voter].blocked_share >= _SLOW_SHARE
+
+    def has_resigned(self, voter: str) -> bool:
+        return voter in self._reports and self._reports[voter].has_resigned

@@ -14,6 +14,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftreg.wan.resolver import shared_resolver
+from raftreg.wan.sockets import open_socket
 
 Resolve = Callable[[str], Awaitable[Sequence[str]]]
 _Protocol = TypeVar("_Protocol", bound=asyncio.BaseProtocol)
@@ -22,9 +23,16 @@ _Connection = TypeVar("_Connection")
 
 async def connect(factory: Callable[[], _Protocol], host: str, port: int, tls: ssl.SSLContext) -> _Protocol:
     """Open a TLS connection, and return its protocol, which `factory` makes. Raises OSError."""
-    create = asyncio.get_running_loop().create_connection
-    protocol: _Protocol
-    _, protocol = await _try_addresses(host, partial(create, factory, port=port, ssl=tls, server_hostname=host))
+    return await _try_addresses(host, partial(_connect_address, factory, port=port, tls=tls, host=host))
+
+
+async def _connect_address(
+    factory: Callable[[], _Protocol], address: str, *, port: int, tls: ssl.SSLContext, host: str
+) -> _Protocol:
+    connected = await open_socket(address, port)
+    _, protocol = await asyncio.get_running_loop().create_connection(
+        factory, sock=connected, ssl=tls, server_hostname=host
+    )
     return protocol
 
 

@@ -24,8 +24,8 @@ import lmdb
 from raftreg.service import logs, mistakes
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
+from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.printing import PlainTable, grouped_help, parsed
-from raftreg.storage.errors import full_disk
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -135,7 +135,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         try:
             runner.run(serve(chosen, lambda: configured_peer(arguments)))
         except lmdb.Error as error:
-            if problem := full_disk(chosen.data_dir):  # the advice for a corrupt database would lose writes
+            if problem := full_disk_problem(chosen.data_dir):  # the advice for a corrupt database would lose writes
                 raise RuntimeError(problem) from error
             raise
     return EXIT_OK

@@ -251,6 +251,7 @@ class PeerLinks:
         if up != peer.up:
             peer.up = up
             if up:
+                peer.alive_at = now()  # the inbound connection was silent while it waited for the outbound one
                 self._raft.link_up(name)
             else:
                 self._raft.link_down(name)

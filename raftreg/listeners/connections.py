@@ -224,6 +224,9 @@ class Connections:
             found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, _, _, _, address in dict.fromkeys(found):
                 listener.bind(family, address)
+        except socket.gaierror as error:
+            advice = f"can't listen there: {error.strerror}; repair DNS, or add this machine's name to /etc/hosts"
+            raise OSError(error.errno, advice, f"{host}:{port}") from None
         except OSError as error:
             listener.close()
             raise OSError(error.errno, error.strerror, f"{host}:{port}") from None

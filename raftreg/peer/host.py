@@ -160,6 +160,7 @@ class Host(ABC):
 
     async def start(self) -> None:
         """Listen (a voter), dial the other voters, and run ticks."""
+        self.raft.storage_reports.report(self._growth_refusal())
         await self.links.start()
         self._ticks.start()
         if self._pulse is not None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftreg.config import PeerConfig
+from raftreg.config import MIB, PeerConfig
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.frames import FeatureLevels
@@ -173,8 +173,8 @@ class Peer(Host):
         free = self.store.free_disk_bytes()
         if free < limits.disk_reserve_bytes:
             return (
-                f"the disk of {self.config.name} has {free} bytes left, less than its reserve of "
-                f"{limits.disk_reserve_bytes}; free some space there"
+                f"the disk of {self.config.name} has {free // MIB} MiB left, less than its reserve of "
+                f"{limits.disk_reserve_bytes // MIB} MiB; free some space there"
             )
         return None
 

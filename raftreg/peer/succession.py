@@ -98,15 +98,14 @@ class Succession:
             return None
         if raft.store.free_disk_bytes() >= self._limits.disk_reserve_bytes:
             return None  # it has reached the size limit of the database, which the others are about to report too
-        full = raft.storage_reports.of_others()
-        with_space = [voter for voter in raft.others if voter not in full and self._can_lead(voter)]
+        with_space = [voter for voter in raft.others if raft.storage_reports.has_space(voter) and self._can_lead(voter)]
         if not with_space:
             return None
         return Transfer(max(with_space, key=self._is_fit), "the disk of this leader is nearly full")
 
     def _for_lagging_disk(self) -> Transfer | None:
         if self._has_lagging_disk and (voter := self._first_fit(self._raft.pace.quicker())):
-            return Transfer(voter, f"the disk of {voter} is quicker than this leader's")
+            return Transfer(voter, f"this leader's disk or CPU makes its commits much slower than those of {voter}")
         return None
 
     def _for_blocked_loop(self) -> Transfer | None:

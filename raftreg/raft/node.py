@@ -299,6 +299,7 @@ class RaftNode:
             self.transport.link_up(peer)
             self.clocks.ask(peer)
             self._pace_reports.tell(peer)
+            self.storage_reports.tell(peer)
 
     def link_down(self, peer: str) -> None:
         """A link broke, or the other end was silent too long. Frames of the old link are no longer delivered."""

@@ -89,6 +89,10 @@ class Pace:
         found = (voter for voter, commits in self._quicker.items() if commits >= _QUICKER_COMMITS)
         return sorted((voter for voter in found if self._is_quicker(voter)), key=self._others.__getitem__)
 
+    def is_slower(self, voter: str) -> bool:
+        """Whether another voter's commits take much longer than both this peer's and a heartbeat period."""
+        return self._others.get(voter, 0.0) > _QUICKER_FACTOR * max(self.slowest_s, self._timing.heartbeat_s)
+
     def _is_quicker(self, voter: str) -> bool:
         return voter in self._others and self._others[voter] * _QUICKER_FACTOR < self.slowest_s
 

@@ -30,6 +30,7 @@ class StorageReports:
         self._status = status
         self._mailbox = mailbox
         self._reports: dict[str, _Report] = {}
+        self._own_report: StorageReport | None = None
         self.own: str | None = None
         """Why this peer is out of space; None if it has space."""
         mailbox.register("storage", self._on_report)
@@ -37,9 +38,19 @@ class StorageReports:
     def report(self, refusal: str | None) -> None:
         """Tell the voters why this one is out of space, or None. Call it every second: a report may be lost."""
         self.own = refusal
-        report = StorageReport(type="storage", refusal=refusal, free_bytes=self._status.store.free_disk_bytes())
+        free_bytes = self._status.store.free_disk_bytes()
+        self._own_report = StorageReport(type="storage", refusal=refusal, free_bytes=free_bytes)
         for voter in sorted(self._status.connected):
-            self._mailbox.say_now(voter, report)
+            self.tell(voter)
+
+    def tell(self, voter: str) -> None:
+        """Send the latest report to one voter."""
+        if self._own_report is not None:
+            self._mailbox.say_now(voter, self._own_report)
+
+    def has_space(self, voter: str) -> bool:
+        """Whether another voter reports free space. Releases up to 0.4.0 don't; as leaders they need it everywhere."""
+        return self._is_current(voter) and self._reports[voter].refusal is None and self._reports[voter].free_bytes > 0
 
     def of_others(self) -> dict[str, str]:
         """Return the reasons of the other connected voters that are out of space, by name."""

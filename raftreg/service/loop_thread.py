@@ -8,10 +8,12 @@ import _socket
 import asyncio
 import atexit
 import encodings.idna  # noqa: F401 - lookups and TLS would import it in native threads, perhaps under a green lock
+import math
 import os
 import select
 import selectors
 import socket
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Generic, TypeVar
@@ -22,6 +24,9 @@ _Result = TypeVar("_Result")
 
 # Closing takes milliseconds, unless a callback of the program blocks the loop.
 _CLOSE_MAX_S = 5.0
+# Each needs two file descriptors. By default eventlet runs 1,000 green threads, and a process has 1,024 descriptors.
+_GREEN_WAKEUPS_MAX = 64
+_POLL_S = 0.02
 
 
 class LoopStopped(Exception):
@@ -96,8 +101,13 @@ class LoopThread:
     @contextmanager
     def _wakeup(self) -> Iterator["_Wakeup"]:
         """Yield a wakeup that suits the caller. If the loop is still open, the thread's end sets it at the latest."""
-        is_green = socket.socket is not unpatched.original("socket", "socket")
-        wakeup = _GreenWakeup() if is_green else _NativeWakeup()
+        wakeup: _Wakeup
+        if socket.socket is unpatched.original("socket", "socket"):
+            wakeup = _NativeWakeup()
+        elif len(self._wakeups) < _GREEN_WAKEUPS_MAX:
+            wakeup = _GreenWakeup()
+        else:
+            wakeup = _PolledWakeup()
         try:
             self._wakeups.add(wakeup)
             yield wakeup
@@ -217,7 +227,26 @@ class _GreenWakeup:
         self._reader.close()
 
 
-_Wakeup = _NativeWakeup | _GreenWakeup
+class _PolledWakeup:
+    """Lets a green thread wait without a file descriptor, by polling with the patched `time.sleep`."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._pid = os.getpid()
+
+    def set(self) -> None:
+        self._is_set = True
+
+    def wait(self, timeout_s: float | None) -> None:
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        while not self._is_set and os.getpid() == self._pid and time.monotonic() < deadline:
+            time.sleep(_POLL_S)
+
+    def close(self) -> None:
+        pass
+
+
+_Wakeup = _NativeWakeup | _GreenWakeup | _PolledWakeup
 
 
 class _UnpatchedSelector(selectors._PollLikeSelector):

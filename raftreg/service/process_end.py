@@ -19,7 +19,9 @@ def end_process(reason: str, status: int = EXIT_FATAL) -> NoReturn:
     """
     try:
         threading.Timer(_LAST_WORDS_S, os._exit, (status,)).start()
-        logger.critical("stopping at once: %s", reason, exc_info=sys.exception())
+        if sys.exception() is not None:  # first, so that the log ends with the reason and its advice
+            logger.critical("a fatal error occurred", exc_info=sys.exception())
+        logger.critical("stopping at once: %s", reason)
         logging.shutdown()
     finally:
         os._exit(status)

@@ -242,7 +242,7 @@ class Resolver:
         names = ", ".join(examples[:_NAMES_SHOWN_MAX])
         if len(examples) > _NAMES_SHOWN_MAX:
             names += f" and {len(examples) - _NAMES_SHOWN_MAX} more"
-        return f"DNS is slow or fails for {names}. Known addresses stay in use; see the runbook DNSLookupsFailing"
+        return f"DNS is slow or fails for {names}. Any known addresses stay in use; see the runbook DNSLookupsFailing"
 
     def reset_after_fork(self) -> None:
         """Forget the running lookups, whose threads exist only in the parent process. The addresses stay."""

@@ -92,7 +92,7 @@ class ReplicatedStores(OwnStores):
         failure the caller has the key deleted."""
         if not self._has_copies(store.name, key):
             return await super()._write(store, key, body, size, caller)
-        others = spread(key, self._enough_linked())
+        others = sorted(spread(key, self._enough_linked()), key=self._peers.is_impaired)
         branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
             try:

@@ -185,6 +185,11 @@ class Peers:
         """Those of them that are connected."""
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
+    def is_impaired(self, name: str) -> bool:
+        """Whether another gateway has reported that it is slow or out of space."""
+        raft = self._replica.raft
+        return raft.pace.is_slower(name) or name in raft.storage_reports.of_others()
+
     def links_made(self) -> int:
         """Grows whenever a voter connects, so that a restart between two calls of `linked` shows."""
         return self._replica.raft.transport.links_made

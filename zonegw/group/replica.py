@@ -172,8 +172,8 @@ class Replica(Host):
     def free_bytes_of_others(self) -> int:
         """Return the disk space of a majority that could go on without this gateway; 0 if there is none."""
         reports = self.raft.storage_reports
-        successors = set(filter(self.can_lead, self.gateways())) - reports.of_others().keys()
-        return reports.free_bytes_of_others() if successors else 0
+        has_successor = any(self.can_lead(name) and reports.has_space(name) for name in self.gateways())
+        return reports.free_bytes_of_others() if has_successor else 0
 
     def damaged(self, table: str) -> None:
         """Other peers have the row intact, so this one must not set it aside for all: it fails what needs the row, and
@@ -317,7 +317,7 @@ class Replica(Host):
     def _growth_refusal(self) -> str | None:
         if self.store.free_disk_bytes() >= self.limits.disk_reserve_bytes:
             return None
-        return f"the disk of this zone's peer {self.name} is nearly full; delete images, or free space"
+        return f"the disk of this zone's peer {self.name} is nearly full; free some space there"
 
     def _keep_house(self) -> None:
         super()._keep_house()

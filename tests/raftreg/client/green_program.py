@@ -8,6 +8,7 @@ import asyncio
 import atexit
 import importlib
 import os
+import resource
 import socket
 import sys
 import threading
@@ -59,6 +60,15 @@ def check_a_waiting_call_yields_and_can_be_killed():
                     pass
 
 
+def check_more_callers_than_file_descriptors():
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+    ids = set()
+    callers = [sys.modules[library].spawn(lambda: ids.add(first.allocate_ids()[0])) for _ in range(500)]
+    for caller in callers:
+        (caller.get if library == "gevent" else caller.wait)()
+    assert len(ids) == len(callers)
+
+
 def check_fork():
     if child := os.fork():
         assert os.waitpid(child, 0)[1] == 0
@@ -107,6 +117,7 @@ check_impostor_is_refused()
 check_threads()
 if library != "none":
     check_a_waiting_call_yields_and_can_be_killed()
+    check_more_callers_than_file_descriptors()
 if library == "gevent":  # eventlet's hub can't wait for one socket in two processes
     check_a_call_during_a_fork_returns_only_in_the_parent()
 check_fork()

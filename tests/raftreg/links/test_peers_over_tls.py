@@ -164,7 +164,7 @@ async def test_a_leader_without_disk_space_refuses_nothing_and_transfers_leaders
         await until(lambda: len(full.raft.status.connected) == 2)
         monkeypatch.setattr(full.store, "free_disk_bytes", lambda: 1 << 20)
         await until(lambda: not full.raft.is_leader and full.raft.storage_reports.own is not None)
-        assert f"the disk of {full.name} has 1048576 bytes left" in " ".join(full.status()["errors"])
+        assert f"the disk of {full.name} has 1 MiB left" in " ".join(full.status()["errors"])
         await until(lambda: all(peer.full() is None for peer in cluster.running.values()))
 
 
@@ -182,6 +182,19 @@ async def test_a_voter_with_an_overdue_tick_has_a_pulse_only_while_it_computes(t
             assert peer._busy() is None
     finally:
         await peer.stop()
+
+
+async def test_the_silence_of_a_link_counts_from_when_both_directions_are_open(tmp_path):
+    async with group(tmp_path, "ab") as cluster:
+        peer = cluster.running["a"]
+        await until(lambda: peer.raft.is_connected("b"))
+        other = peer.links._peers["b"]
+        other.up = False
+        other.alive_at = other.inbound.heard_at = 0.0
+        other.inbound.poll_progress = lambda _at: None
+        peer.links._update("b")
+        peer.links.check()
+        assert peer.raft.is_connected("b")
 
 
 async def test_growth_is_refused_while_the_database_is_full(tmp_path: Path) -> None:

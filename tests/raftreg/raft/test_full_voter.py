@@ -71,3 +71,12 @@ def test_the_space_of_the_others_is_that_of_their_best_quorum(make_cluster, monk
     assert reports.free_bytes_of_others() == 10
     cluster.crash("D")
     assert reports.free_bytes_of_others() == 0
+
+
+def test_a_voter_learns_of_the_space_of_others_as_soon_as_it_is_linked(cluster):
+    cluster.crash("C")
+    report(cluster, "B")
+    cluster.bring_back("C")
+    cluster.settle()
+    assert cluster.nodes["C"].storage_reports.has_space("A")
+    assert cluster.nodes["C"].storage_reports.of_others() == {"B": "B is full"}

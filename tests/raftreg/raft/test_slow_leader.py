@@ -87,3 +87,13 @@ def test_a_voter_without_space_does_not_succeed_a_slow_leader(voters):
         voters.cluster.nodes["C"].storage_reports.report("full")
         successors += voters.run(1, A=0.9, B=0.2)
     assert successors == ["B"]
+
+
+def test_a_full_leader_does_not_choose_a_release_that_would_refuse_writes_for_its_sake(voters, monkeypatch):
+    """Release 0.4.0 reports no free space."""
+    nodes = voters.cluster.nodes
+    monkeypatch.setattr(nodes["A"].store, "free_disk_bytes", lambda: 0)
+    nodes["A"].storage_reports.report("full")
+    assert voters.run(2) == []
+    nodes["C"].storage_reports.report(None)
+    assert voters.run(2) == ["C"]

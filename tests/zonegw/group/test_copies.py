@@ -9,6 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from raftreg.raft.pace import Pace
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
@@ -18,6 +19,12 @@ from zonegw.group.copies import COPIES_PATH
 pytestmark = pytest.mark.slow
 
 DATA = random.Random(2).randbytes(2_000_000)
+
+
+@pytest.fixture(autouse=True)
+def equally_quick_disks(monkeypatch):
+    """Keep the speed of this machine from deciding where copies go."""
+    monkeypatch.setattr(Pace, "committed", lambda _pace, _seconds: None)
 
 
 async def uploaded(zone: Group, count: int) -> dict[bytes, dict[str, Any]]:
@@ -36,6 +43,15 @@ async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(t
             assert three.holders(f"{name} {other}".encode()) == sorted(three.gateways)
         await three.start(name)
         await three.settled()
+
+
+async def test_a_gateway_with_a_slow_disk_gets_a_copy_only_if_no_other_can(three):
+    three.gateway("b").replica.raft.pace.slowest_s = 3 * three.gateway("a").replica.timing.heartbeat_s
+    await until(lambda: three.gateway("a").peers.is_impaired("b"), "the report of b")
+    assert {tuple(three.holders(data)) for data in await uploaded(three, 12)} == {("a", "c")}
+    await three.away("c")
+    await three["a"].create_active(b"without c")
+    assert three.holders(b"without c") == ["a", "b"]
 
 
 async def test_downloads_at_a_gateway_without_the_data_keep_their_connections_to_the_others(

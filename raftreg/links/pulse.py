@@ -28,6 +28,29 @@ PULSE = "pulse"
 _REPEAT_S = 10.0
 _DIAL_MAX_S, _DIAL_RETRY_S = 10.0, 0.2
 _BUFFER_BYTES_MAX = 64 << 10
+# Between two pulses, the threads of a process whose event loop hangs use less CPU time.
+_COMPUTING_MIN_S = 0.001
+# With a smaller share of a core, a leader hardly serves, and an election is quicker than its own transfer.
+_CPU_SHARE_MIN = 0.04
+
+
+class CpuMeter:
+    """Tells a busy event loop from one that hangs or is starved, by the CPU time that its process gets."""
+
+    def __init__(self) -> None:
+        self._last_cpu_s = 0.0
+        self._stall_began_at = 0.0
+        self._cpu_before_stall_s = 0.0
+        self.is_computing = False
+
+    def sample(self, at: float, cpu_s: float, *, is_stalled: bool) -> None:
+        """Update `is_computing` from the monotonic clock and the CPU clock. Call it once for each pulse that is due."""
+        if not is_stalled:
+            self._stall_began_at = at
+            self._cpu_before_stall_s = cpu_s
+        is_starved = cpu_s - self._cpu_before_stall_s < _CPU_SHARE_MIN * (at - self._stall_began_at)
+        self.is_computing = cpu_s - self._last_cpu_s >= _COMPUTING_MIN_S and not is_starved
+        self._last_cpu_s = cpu_s
 
 
 class Pulse:

@@ -18,7 +18,7 @@ from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.from_observer import VoterLinks
 from raftreg.links.network import LinkNetwork
-from raftreg.links.pulse import Pulse
+from raftreg.links.pulse import CpuMeter, Pulse
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
 from raftreg.peer.integrity import Integrity
@@ -45,8 +45,6 @@ _HOUSEKEEPING_PERIOD_S = 1.0
 _LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
 # A commit may wait so long behind the syncs of image data. After that the disk hangs, and the pulse stops.
 _COMMIT_PULSE_MAX_S = 2.0
-# Between two pulses, the threads of a process whose event loop hangs use less CPU time.
-_COMPUTING_MIN_S = 0.001
 
 
 @dataclass(frozen=True)
@@ -100,7 +98,7 @@ class Host(ABC):
         self._removed_listeners: list[Callable[[], None]] = []
         self._is_removed = False
         self._shares_disk = shares_disk
-        self._cpu_at_pulse_s = 0.0
+        self._cpu = CpuMeter()
         self._housekeeping_at = self._left_at = float("-inf")
         self._stuck_before: str | None = None
 
@@ -211,15 +209,14 @@ class Host(ABC):
 
     def _busy(self) -> Busy | None:
         """Return the next pulse, if a tick is overdue and this peer doesn't hang. Runs in the thread of the pulse."""
-        cpu_s = time.process_time() - time.thread_time()
-        is_computing = cpu_s - self._cpu_at_pulse_s >= _COMPUTING_MIN_S
-        self._cpu_at_pulse_s = cpu_s
+        is_stalled = self.raft.stalls.present_s > 0
+        self._cpu.sample(now(), time.process_time() - time.thread_time(), is_stalled=is_stalled)
         if self._shares_disk:
             is_alive = self._ticks.stuck_s <= _COMMIT_PULSE_MAX_S
         else:
             # A starved leader may be too slow even for its transfer. Without a pulse, an election replaces it.
-            is_alive = is_computing and not (self.raft.is_leader and now() - self._left_at < _LEAVE_RETRY_S)
-        if not (self.raft.stalls.present_s and is_alive):
+            is_alive = self._cpu.is_computing and not (self.raft.is_leader and now() - self._left_at < _LEAVE_RETRY_S)
+        if not (is_stalled and is_alive):
             return None
         return Busy(type="busy", term=self.raft.term, leader=self.raft.core.leader)
 

@@ -172,6 +172,7 @@ async def test_a_voter_with_an_overdue_tick_has_a_pulse_only_while_it_computes(t
     peer = Peer(Group(tmp_path, "a").configs["a"], apply=apply_commands, applied_index=applied_index)
     try:
         with monkeypatch.context() as patch:
+            patch.setattr("raftreg.peer.host.now", lambda: 0.0)
             patch.setattr("time.thread_time", lambda: 0.0)
             patch.setattr("time.process_time", lambda: 1.0)
             assert peer._busy() is None
@@ -180,6 +181,9 @@ async def test_a_voter_with_an_overdue_tick_has_a_pulse_only_while_it_computes(t
             patch.setattr("time.process_time", lambda: 1.01)
             assert peer._busy() is not None
             assert peer._busy() is None
+            patch.setattr("raftreg.peer.host.now", lambda: 1.0)
+            patch.setattr("time.process_time", lambda: 1.02)
+            assert peer._busy() is None  # it has had 2 % of a core
     finally:
         await peer.stop()
 

@@ -19,7 +19,7 @@ _COMMITS_IN_A_ROW = 5
 _LAGGING_COMMIT_FRACTION = 1 / 6
 _SLOW_COMMIT_FRACTION = 1 / 2
 # A leader that is slow after so few samples has been slow since the clients found it.
-_SLOW_FROM_START_SAMPLES = SAMPLES + 5
+_SLOW_FROM_START_SAMPLES = SAMPLES + 3
 # After a transfer that didn't help, the leader stays until it has not been slow for this time.
 _FUTILE_S = 60.0
 

@@ -11,13 +11,14 @@ from typing import NamedTuple
 
 from raftreg.raft.clock import now
 
-SAMPLES = 3
+SAMPLES = 5
 """A voter is slow after so many slow samples in a row, of about a second each."""
 # A starved voter takes samples rarely, so a longer one counts twice. A single pause still isn't enough.
 _LONG_SAMPLE_S = 2.0
-# A slow voter runs for less than a quarter of the time, a quick voter for more than half of it.
+# A slow voter runs for less than a quarter of the time, a quick voter for more than three quarters. The gap is wide
+# because on an evenly overloaded machine the leader, with more to do, waits longer than its followers.
 _SLOW_SHARE = 0.75
-_QUICK_SHARE = 0.5
+_QUICK_SHARE = 0.25
 RESIGNED_S = 60.0
 """A voter that gave up leadership for a fault of its own is not preferred for this time. It may look healthy only
 because it has less to do."""
@@ -74,7 +75,7 @@ class Slowness:
         return any(report.has_resigned for report in self._reports.values())
 
     def quick_voters(self) -> list[str]:
-        """Return the other voters that mostly run, the quickest first. Releases up to 0.4.0 don't report."""
+        """Return the other voters that are hardly blocked, the quickest first. Releases up to 0.4.0 don't report."""
         quick = (voter for voter, report in self._reports.items() if report.blocked_share < _QUICK_SHARE)
         return sorted(quick, key=self._reports.__getitem__)
 

@@ -53,14 +53,14 @@ def test_a_blocked_leader_chooses_the_quickest_voter_and_says_what_is_wrong(vote
     assert voters.successions["A"].error() is None
 
 
-@pytest.mark.parametrize("followers", [0.55, 0.9])
+@pytest.mark.parametrize("followers", [0.3, 0.9])
 def test_a_leader_stays_if_its_followers_are_slow_too(voters, followers):
     assert voters.run(30, A=0.9, B=followers, C=followers) == []
 
 
 def test_a_leader_stays_through_short_stalls(voters):
     for _ in range(5):
-        assert voters.run(2, A=1.0) + voters.run(1) == []
+        assert voters.run(4, A=1.0) + voters.run(1) == []
 
 
 def test_a_voter_that_has_recovered_leads_again_if_no_other_can_but_leadership_does_not_go_round(voters):

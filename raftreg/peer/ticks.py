@@ -150,7 +150,10 @@ class TickLoop:
         """Begin a rest, or shorten it. Setting the timer after every tick would slow a busy peer down."""
         if self._loop is None or self._due:
             return
-        until = max(self._period_ends_at, self._loop.time() + self._rest_s())
+        at = self._loop.time()
+        if at - self._timer_at > _BLOCKED_MIN_S:
+            return  # postponing an overdue timer would hide that the loop was blocked
+        until = max(self._period_ends_at, at + self._rest_s())
         if until > self._timer_at if may_begin else until < self._timer_at - self._tick_s / 2:
             self._set_timer(self._loop, until)
 
@@ -162,8 +165,9 @@ class TickLoop:
     def _begin_period(self) -> None:
         if self._loop is None:
             return
-        self._measure_blocking(self._loop.time())
-        self._period_ends_at = self._loop.time() + self._tick_s
+        at = self._loop.time()
+        self._measure_blocking(at)
+        self._period_ends_at = at + self._tick_s
         self._set_timer(self._loop, self._period_ends_at)
         # After a pause of the process, everything that arrived meanwhile must be read before a peer is taken for
         # silent. So `every_period` runs after the tick, not now.

@@ -25,7 +25,7 @@ _FUTILE_S = 60.0
 
 
 class Transfer(NamedTuple):
-    """A transfer that the leader should begin. `reason` is for the log."""
+    """A leadership transfer that the leader should begin. `reason` is for the log."""
 
     to: str
     reason: str

@@ -54,7 +54,7 @@ class WriteDeadline:
         )
 
     def _detach(self, request: web.Request, task: asyncio.Task[web.StreamResponse]) -> None:
-        """Let the handler continue without its client. After the response, it fails if it reads more of the body."""
+        """Keep a timed-out write running, so that a late commit takes full effect. Its unread body is discarded."""
         if not request.content.is_eof():
             # aiohttp would discard the rest of the body, and a handler that resumes meanwhile would read it with gaps.
             request.protocol._lingering_time = 0

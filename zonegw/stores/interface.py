@@ -101,7 +101,7 @@ class Identified(Protocol):
 
 @runtime_checkable
 class Checked(Protocol):
-    """A store whose settings, service or disk can be faulty without an upload showing it yet."""
+    """A data store that can be probed, so that the status shows a fault before an upload meets it."""
 
     name: str
     # The store sets it when the last answers of the two methods may be outdated, as after a failed transfer.

@@ -61,7 +61,7 @@ def _refused_certificate(error: ssl.SSLCertVerificationError) -> str:
     if error.verify_code == _EXPIRED:
         return f"certificate has expired: this machine's clock says {today}"
     if error.verify_code in _UNKNOWN_AUTHORITY:
-        return "certificate of another authority than this machine's ca.pem"
+        return "certificate of another authority than those trusted here: check the CA file, or `ssl=` in Python"
     return f"certificate refused: {error.verify_message}"
 
 

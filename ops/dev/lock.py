@@ -23,7 +23,19 @@ from ops.dev import setup
 
 # The locks, named after their dependency groups of pyproject.toml, except for the two of `make test-versions`.
 MADE_FROM = {"lowest": "versions", "newest": "versions"}
-GROUPS = ("build", "dev", "clients", "image-manager", "contract", "openstack", "glance", "ansible", "docs", *MADE_FROM)
+GROUPS = (
+    "build",
+    "dev",
+    "clients",
+    "image-manager",
+    "contract",
+    "openstack",
+    "glance",
+    "horizon",
+    "ansible",
+    "docs",
+    *MADE_FROM,
+)
 WITH_RUN_TIME = ("dev", *MADE_FROM)
 OLDEST_PYTHON = "3.11"
 LOCK_TIMEOUT_S = 600

@@ -71,6 +71,8 @@ CONTRACT = Environment(RUN_DIR / "contract" / "venv", ("build.txt", "contract.tx
 OPENSTACK = Environment(RUN_DIR / "openstack" / "venv", ("build.txt", "openstack.txt"), with_product=False)
 # Glance, which `make bench` compares the gateway with, and which the slow tests take over from.
 GLANCE = Environment(RUN_DIR / "glance" / "venv", ("build.txt", "glance.txt"), with_product=False)
+# Horizon, which a test of the release gate drives through a browser.
+HORIZON = Environment(RUN_DIR / "horizon" / "venv", ("build.txt", "horizon.txt"), with_product=False)
 # ansible-core and ansible-lint, for the slow tests of ops/ansible.
 ANSIBLE = Environment(RUN_DIR / "ansible" / "venv", ("build.txt", "ansible.txt"), with_product=False)
 # The generator of the manual's site.

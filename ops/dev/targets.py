@@ -41,6 +41,8 @@ class Target:
 
 WITH_CLIENTS = (setup.DEVELOPMENT, setup.CLIENTS)
 OF_SLOW_TESTS = (setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.IMAGE_MANAGER, setup.DOCS)
+# The gate of every change has no test that needs them.
+OF_RELEASE_TESTS = (setup.HORIZON,)
 
 TARGETS = {
     "run": Target("ops.story.__main__", environments=WITH_CLIENTS),
@@ -72,6 +74,8 @@ def main(arguments: Sequence[str]) -> int:
     if target.many_files and limit < environment.OPEN_FILES_MIN:
         raise setup.SetupError(environment.open_files_advice(limit))
     setup.prepare(*target.environments)
+    if name == "test-all" and "--gate" not in rest:
+        setup.prepare(*OF_RELEASE_TESTS)
     _become(setup.DEVELOPMENT, ["-m", target.module, *target.arguments, *rest])
     return 0
 

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.dev import setup
-from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, USER, keystone
-from tests.harness.guide import Guide
+from tests.harness.first_cluster import guided_cluster
 
 pytestmark = pytest.mark.needs("curl", "haproxy", "openssl", "openstack")
 AMS, FRA = "10.0.1.1", "10.0.2.1"
@@ -18,33 +16,8 @@ AMS, FRA = "10.0.1.1", "10.0.2.1"
 @pytest.mark.timeout(900)
 @pytest.mark.release
 def test_the_guide_leads_from_nothing_to_zones_that_work_when_cut_off(tmp_path: Path) -> None:
-    with (
-        keystone(tmp_path / "ams", region="ams") as of_ams,
-        keystone(tmp_path / "fra", region="fra") as of_fra,
-        Guide(tmp_path) as guide,
-    ):
-        # What the page expects of its reader.
-        manage = f"{setup.OPENSTACK.command('keystone-manage')} --config-file {of_fra.directory}/keystone.conf"
-        guide.values |= {"PASSWORD": "chosen", "keystone-manage": manage}
-        for zone, server in (("ams", of_ams), ("fra", of_fra)):
-            guide.values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
-            guide.path(f"/root/{zone}-openrc").write_text(
-                f"export OS_AUTH_URL={server.auth_url} OS_USERNAME={USER} OS_PASSWORD={PASSWORD} OS_REGION_NAME={zone} "
-                f"OS_PROJECT_NAME={PROJECT} OS_USER_DOMAIN_NAME=Default OS_PROJECT_DOMAIN_NAME=Default"
-            )
-        guide.sh("mkdir -p /etc/ssl/certs; touch /etc/ssl/certs/ca-certificates.crt")
-        guide.carried |= {"TOKEN": r"--join (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
-        guide.patient.append("^raftreg (status|level raise)|image save --file copy")
-
-        guide.run("first-cluster.md", "1. Install", "2. Start the registry", "3. Prepare Keystone")
-        guide.run("first-cluster.md", "4. Set up the gateways")
-        for machine in (AMS, FRA):
-            # The Keystones share their machine with all the rest, and with other tests.
-            file = guide.path("/etc/zonegw/zonegw.toml", machine)
-            file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {ASK_S}\n"))
-        guide.run("first-cluster.md", "5. Start the gateways and HAProxy")
-        guide.run("first-cluster.md", "6. Upload in one zone, download in the other")
-
+    with guided_cluster(tmp_path) as (guide, keystones):
+        of_ams = keystones["ams"]
         # A start that fails ends the test, and no process is started twice.
         assert [process.running for process in guide.processes.values()] == [True] * 7
         print(f"{len(guide.commands)} commands on 5 machines, {len(guide.not_run)} of them apt; 0 failed starts")

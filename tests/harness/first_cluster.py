@@ -2,9 +2,46 @@
 
 from __future__ import annotations
 
+import contextlib
+
+from ops.dev import setup
+from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, USER, keystone
 from tests.harness.guide import Guide
 
 GATEWAYS = {"ams": "10.0.1.1", "fra": "10.0.2.1"}
+CHOSEN_PASSWORD = "chosen"
+
+
+@contextlib.contextmanager
+def guided_cluster(directory):
+    """Follow first-cluster.md up to its first download. Yield the guide, and the real Keystones by zone."""
+    with (
+        keystone(directory / "ams", region="ams") as of_ams,
+        keystone(directory / "fra", region="fra") as of_fra,
+        Guide(directory) as guide,
+    ):
+        # What the page expects of its reader.
+        manage = f"{setup.OPENSTACK.command('keystone-manage')} --config-file {of_fra.directory}/keystone.conf"
+        guide.values |= {"PASSWORD": CHOSEN_PASSWORD, "keystone-manage": manage}
+        for zone, server in (("ams", of_ams), ("fra", of_fra)):
+            guide.values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
+            guide.path(f"/root/{zone}-openrc").write_text(
+                f"export OS_AUTH_URL={server.auth_url} OS_USERNAME={USER} OS_PASSWORD={PASSWORD} OS_REGION_NAME={zone} "
+                f"OS_PROJECT_NAME={PROJECT} OS_USER_DOMAIN_NAME=Default OS_PROJECT_DOMAIN_NAME=Default"
+            )
+        guide.sh("mkdir -p /etc/ssl/certs; touch /etc/ssl/certs/ca-certificates.crt")
+        guide.carried |= {"TOKEN": r"--join (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
+        guide.patient.append("^raftreg (status|level raise)|image save --file copy")
+
+        guide.run("first-cluster.md", "1. Install", "2. Start the registry", "3. Prepare Keystone")
+        guide.run("first-cluster.md", "4. Set up the gateways")
+        for machine in GATEWAYS.values():
+            # The Keystones share their machine with all the rest, and with other tests.
+            file = guide.path("/etc/zonegw/zonegw.toml", machine)
+            file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {ASK_S}\n"))
+        guide.run("first-cluster.md", "5. Start the gateways and HAProxy")
+        guide.run("first-cluster.md", "6. Upload in one zone, download in the other")
+        yield guide, {"ams": of_ams, "fra": of_fra}
 
 
 def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("ams", "fra")) -> None:

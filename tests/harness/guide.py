@@ -16,7 +16,7 @@ before it did. Each machine keeps its variables and its working directory.
 | `scp`; `sudo`, `sudo -u USER`; `chown` | `cp`; the command itself; nothing |
 | `systemctl start`, `enable --now`, `restart`, `stop` | a process, as the unit in ops/deploy/systemd describes it |
 | `raftreg serve`, `zonegw serve`, a command in `waiting` | a process; the page goes on when that is ready |
-| `apt-get`, `apt`, `journalctl` | nothing: they are listed in `not_run` |
+| `apt-get`, `apt`, `journalctl`, `python3 -m pip` | nothing: they are listed in `not_run` |
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _EXAMPLE = re.compile(
     rf"(?:(?<![\w./}})-])|(?<=:-))(?:(?:(?:root@)?(?P<host>{ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
     rf"|(?P<shipped>/usr/share/raftreg)\b)|(?<![\w.])(?P<address>{ADDRESS}|127\.0\.0\.1|0\.0\.0\.0)\b"
 )
-_NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl) ")
+_NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl|python3 -m pip) ")
 _SYSTEMCTL = re.compile(r"(?:sudo )?systemctl (start|enable --now|restart|stop) ([^#]+)")
 _SHELL = """
 scp() { cp "$@"; }; sudo() { if [ "$1" = -u ]; then shift 2; fi; "$@"; }; chown() { :; }

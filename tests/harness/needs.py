@@ -43,6 +43,7 @@ PROGRAMS = {
     "root": (),
     "openstack": (),
     "glance": (),
+    "horizon": (),
     "schemathesis": (),
     "ansible": (),
     "image-manager": (),
@@ -52,6 +53,7 @@ PROGRAMS = {
 FILES = {
     "openstack": setup.OPENSTACK.stamp,
     "glance": setup.GLANCE.stamp,
+    "horizon": setup.HORIZON.stamp,
     "schemathesis": setup.CONTRACT.stamp,
     "ansible": setup.ANSIBLE.stamp,
     "image-manager": setup.IMAGE_MANAGER.stamp,

@@ -216,6 +216,7 @@ def test_the_programs_accept_the_inventory_for_kolla(tmp_path):
     cloud, peers, gateways = rendered(tmp_path, yaml.safe_load(text))
     assert all(peer.backup.every_s for peer in peers.values())
     assert peers.keys() == gateways.keys() == {"control1", "control2", "control3"}
+    assert {gateway.cors.allowed_origin for gateway in gateways.values()} == {("https://cloud.ams.example",)}
     assert (
         cloud["zones"]["ams"]["endpoints"]["internal"]
         == yaml.safe_load(blocks_of("ansible.md")[-2].text)["glance_internal_endpoint"]

@@ -23,6 +23,7 @@ SEARCHES = {
     "retention": "guide/nightly-backups",
     "base image": "guide/base-images",
     "DNS": "guide/runbooks",
+    "Horizon upload": "guide/horizon",
     "demo": "guide/demo",
     "quickstart": "guide/demo",
     "high availability": "guide/groups",

@@ -14,7 +14,7 @@ from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, reques
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
-from zonegw.api.cors import Cors
+from zonegw.api.cors import Cors, is_preflight
 from zonegw.api.data_transfer import exhaust
 from zonegw.api.discovery import CURRENT, SUPPORTED
 from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, is_from_this_machine
@@ -67,7 +67,7 @@ class ImagesAdmission(Admission):
     ) -> None:
         super().__init__("images", answers, metrics.requests)
         self._config, self._status, self._metrics, self._authenticator = config, status, metrics, authenticator
-        self._cors = Cors(config.cors) if config.cors.allowed_origin else None
+        self._cors = Cors(config.cors)
         self._links = Links(config.public_url, config.trusted_proxies)
         self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
         # Requests that have arrived together share the check of their token.
@@ -93,8 +93,9 @@ class ImagesAdmission(Admission):
         path = route.path
         try:
             begin(request, self._config.limits)
-            if self._cors is not None and (permission := self._cors.preflight(request)) is not None:
-                return permission
+            if request.method == "OPTIONS" and is_preflight(request):
+                await self._connections.turn(request.protocol)
+                return self._cors.permit(request)
             if self._status.is_retired() and not is_still_served(request.path):
                 raise ZoneRetired(self._config.zone)
             if path in OPEN_ROUTES or (path in OPERATORS_ROUTES and is_from_this_machine(request, self._links)):
@@ -125,7 +126,7 @@ class ImagesAdmission(Admission):
             headers[IDENTITY_HEADER] = "cached"
         if kept.get(IS_STALE):
             headers["X-Zonegw-Stale"] = "no-majority"
-        if self._cors is not None:
+        if self._config.cors.allowed_origin:
             self._cors.stamp(request, response)
 
     # Who asks.

@@ -3,32 +3,43 @@
 from aiohttp import web
 
 from zonegw.config.cors import CorsRules
+from zonegw.errors import Forbidden
 
 # Headers that oslo.middleware always allows.
 SIMPLE_HEADERS = frozenset((
     "accept", "accept-language", "content-type", "cache-control", "content-language", "expires", "last-modified",
     "pragma",
 ))  # fmt: skip
+_REQUESTED_METHOD = "Access-Control-Request-Method"
+
+
+def is_preflight(request: web.Request) -> bool:
+    """Whether an OPTIONS request is a browser's question whether a page may send a request. It carries no token."""
+    return "Origin" in request.headers and _REQUESTED_METHOD in request.headers
 
 
 class Cors:
-    """The headers by which a browser learns what a page may do. It is used only if some origin is allowed."""
+    """The headers by which a browser learns what a page may do."""
 
     def __init__(self, rules: CorsRules) -> None:
         self._rules = rules
         self._headers = SIMPLE_HEADERS | {name.lower() for name in rules.allow_headers}
 
-    def preflight(self, request: web.Request) -> web.Response | None:
-        """The answer, if this is what a browser asks before the request of a page. That comes without a token."""
-        method = request.headers.get("Access-Control-Request-Method")
-        names = request.headers.get("Access-Control-Request-Headers", "")
-        if request.method != "OPTIONS" or method is None or self._allowed(request) is None:
-            return None
+    def permit(self, preflight: web.Request) -> web.Response:
+        """Respond to a preflight. Raises Forbidden with the setting to change: browsers don't show why they failed."""
+        if self._allowed(preflight) is None:
+            raise _refusal("origin", preflight.headers["Origin"], "allowed_origin")
+        method = preflight.headers[_REQUESTED_METHOD]
+        if method not in self._rules.allow_methods:
+            raise _refusal("method", method, "allow_methods")
+        names = preflight.headers.get("Access-Control-Request-Headers", "")
         wanted = {name.strip().lower() for name in names.split(",") if name.strip()}
-        if method not in self._rules.allow_methods or not wanted <= self._headers:
-            return web.Response()  # without permission
+        if refused := wanted - self._headers:
+            raise _refusal("header", min(refused), "allow_headers")
         headers = {"Access-Control-Allow-Methods": method, "Access-Control-Max-Age": str(self._rules.max_age)}
-        return web.Response(headers=headers | ({"Access-Control-Allow-Headers": names} if wanted else {}))
+        if wanted:
+            headers["Access-Control-Allow-Headers"] = names
+        return web.Response(headers=headers)
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the headers that let the page read an answer."""
@@ -48,3 +59,10 @@ class Cors:
         if origin is None:
             return None
         return origin if origin in allowed else "*" if "*" in allowed else None
+
+
+def _refusal(kind: str, value: str, setting: str) -> Forbidden:
+    return Forbidden(
+        f"CORS preflight refused: the {kind} {value!r:.200} is not allowed. "
+        f"If the page is your dashboard, such as Horizon, add this {kind} to cors.{setting} in zonegw.toml"
+    )

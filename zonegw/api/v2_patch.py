@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from zonegw.api.schema import READ_ONLY, RESERVED_PREFIX, USUAL_PROPERTIES
+from zonegw.api.schema import IMPORT_STATE, READ_ONLY, RESERVED_PREFIX, USUAL_PROPERTIES
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, UnsupportedMediaType
 from zonegw.images.attributes import DEFAULTS
@@ -14,6 +14,11 @@ from zonegw.records import Image
 PATCH_V21 = "application/openstack-images-v2.1-json-patch"
 PATCH_V20 = "application/openstack-images-v2.0-json-patch"
 OPERATIONS = ("add", "remove", "replace")
+# Read-only attributes that change while the image data are copied. Horizon writes back the values that it read when
+# its dialog opened, so a PATCH ignores these attributes instead of failing.
+_CHANGED_BY_COPIES = frozenset(
+    ("stores", "direct_url", "os_glance_listed_in", "os_glance_predecessor_of", *IMPORT_STATE)
+)
 
 
 def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any], dict[str, str], list[str]]:
@@ -128,6 +133,8 @@ class _Editor:
         self.unset: set[str] = set()
 
     def apply(self, verb: str, name: str, value: Any) -> None:
+        if name in _CHANGED_BY_COPIES:
+            return
         _refuse_read_only(name)
         if name == "tags":
             self._tags(verb, value)

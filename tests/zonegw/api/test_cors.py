@@ -1,5 +1,6 @@
 """Web pages of other origins, as browsers treat them: Horizon sends image data directly to the gateway."""
 
+import re
 from pathlib import Path
 
 import aiohttp
@@ -41,20 +42,27 @@ async def test_horizon_sends_image_data_from_the_browser(tmp_path: Path) -> None
             assert "Content-MD5" in answer.headers["Access-Control-Expose-Headers"]
 
 
-async def test_other_pages_methods_and_headers_get_no_permission(tmp_path: Path) -> None:
+async def test_other_pages_methods_and_headers_get_no_permission_and_the_log_says_why(tmp_path: Path, caplog) -> None:
+    caplog.set_level("INFO")
     rules = f'[cors]\nallowed_origin = ["{HORIZON}"]\nallow_methods = ["PUT"]'
     async with running(tmp_path, more=rules) as zone:
         assert (await preflight(zone, origin="https://elsewhere.example"))[1] == {}
         for refused in ({"method": "DELETE"}, {"headers": "x-auth-token,x-other"}):
             status, given = await preflight(zone, **refused)
-            assert (status, given.get("Methods"), given.get("Headers")) == (200, None, None)
+            assert (status, given.get("Methods"), given.get("Headers")) == (403, None, None)
         async with zone.ask("GET", "/v2/images", headers={"Origin": "https://elsewhere.example"}) as answer:
             assert permission(answer) == {}
+    logged = "\n".join(str(vars(record)) for record in caplog.records)
+    assert re.findall(r"CORS preflight refused: the \w+ '(.+?)'.* cors\.(\w+)", logged) == [
+        ("https://elsewhere.example", "allowed_origin"),
+        ("DELETE", "allow_methods"),
+        ("x-other", "allow_headers"),
+    ]
 
 
 @pytest.mark.slow
 async def test_without_settings_no_page_is_allowed_and_a_star_allows_all(zone: Zone, tmp_path: Path) -> None:
-    assert await preflight(zone) == (401, {})
+    assert await preflight(zone) == (403, {})
     rules = '[cors]\nallowed_origin = ["*"]\nallow_credentials = false'
     async with running(tmp_path / "open", more=rules) as opened:
         assert (await preflight(opened))[1]["Origin"] == "*"

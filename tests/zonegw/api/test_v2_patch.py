@@ -21,6 +21,14 @@ CREATE: Any = {
     "uuid": "0" * 8 + "-0000-4000-8000-" + "0" * 12, "home_zone": "fra", "created_at": 1,
     "attributes": {**DEFAULTS, "owner": "demo"}, "tags": ["old"], "properties": {"a": "1", "c/d": "2"},
 }  # fmt: skip
+CHANGED_BY_COPIES = {
+    "stores",
+    "direct_url",
+    "os_glance_listed_in",
+    "os_glance_predecessor_of",
+    "os_glance_importing_to_stores",
+    "os_glance_failed_import",
+}
 TEXT = st.text(max_size=5)
 CORE_VALUES = {"name": TEXT, "min_disk": st.integers(0, 9), "protected": st.booleans(), "os_hidden": st.booleans()}
 
@@ -113,9 +121,17 @@ def test_any_patch_body_is_accepted_or_refused_with_a_message(content_type: str,
 
 @pytest.mark.slow
 @given(
-    name=st.sampled_from(sorted(READ_ONLY)) | TEXT.map(RESERVED_PREFIX.__add__),
+    name=st.sampled_from(sorted(READ_ONLY - CHANGED_BY_COPIES)) | TEXT.map(RESERVED_PREFIX.__add__),
     verb=st.sampled_from(("add", "replace")),
 )
 def test_read_only_attributes_can_not_be_written(name: str, verb: str) -> None:
     with pytest.raises(Forbidden):
         parse_patch(PATCH_V21, body(PATCH_V21, [(verb, name, "x")]), overlay.initial(CREATE), Limits())
+
+
+@pytest.mark.parametrize("verb", ["add", "replace", "remove"])
+def test_an_edit_survives_outdated_values_of_what_a_copy_has_changed(verb):
+    outdated = [(verb, name, "ams") for name in CHANGED_BY_COPIES]
+    patch = body(PATCH_V21, [*outdated, ("replace", "name", "edited")])
+    changes = parse_patch(PATCH_V21, patch, overlay.initial(CREATE), Limits())
+    assert (changes.set, changes.unset) == ({"name": "edited"}, [])

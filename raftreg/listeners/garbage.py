@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
 import time
 
@@ -34,10 +35,21 @@ def collect_periodically(delay_s: float = _PERIOD_MIN_S) -> None:
     def collect() -> None:
         began = time.thread_time()
         gc.collect()
+        _release_free_memory()
         took_s = time.thread_time() - began
         collect_periodically(max(_PERIOD_MIN_S, took_s / _CPU_SHARE_MAX))
 
     asyncio.get_running_loop().call_later(delay_s, collect)
+
+
+def _release_free_memory() -> None:
+    """Return the free pages of glibc's heap to the operating system. Does nothing with another C library.
+
+    On its own, glibc releases only the end of the heap. Long-lived objects, such as log entries, lie between the freed
+    buffers of connections, so a process with many reconnects would keep growing.
+    """
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(ctypes.c_size_t(0))
 
 
 def note_taken(size_bytes: int) -> None:

@@ -2,6 +2,9 @@
 
 import asyncio
 import gc
+import platform
+import subprocess
+import sys
 import tracemalloc
 import weakref
 from collections.abc import AsyncIterator, Iterator
@@ -77,3 +80,29 @@ async def test_cycles_are_freed_again_and_again_in_a_process_that_takes_no_data(
         reference = weakref.ref(cycle)
         del cycle
         await until(lambda reference=reference: reference() is None, "the garbage collection")
+
+
+FRAGMENT_THE_HEAP = """
+import asyncio
+from raftreg.listeners import garbage
+
+def resident_kib():
+    return int(open("/proc/self/status").read().partition("RssAnon:")[2].split()[0])
+
+async def main():
+    pairs = [(b"b" * size, b"k" * (size // 64)) for size in [64 << 10] * 512]
+    kept = [small for _, small in pairs]
+    del pairs
+    before = resident_kib()
+    garbage.collect_periodically(0)
+    await asyncio.sleep(0.01)
+    print((before - resident_kib()) << 10)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries manage their heap differently")
+def test_buffers_that_were_freed_between_live_objects_return_to_the_operating_system():
+    released_bytes = int(subprocess.check_output([sys.executable, "-c", FRAGMENT_THE_HEAP]))
+    assert released_bytes > 16 * MIB

@@ -26,6 +26,7 @@ from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
 from ops.cloud.mariadb import MariaDb
 from ops.cloud.nova import USER, Nova, Settings, Site, disks_in
 from ops.cloud.services import Cinder, Neutron, Service
+from ops.dev.barbican import Barbican
 from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
 from ops.dev.rabbitmq import RabbitMq
 from raftreg.service.settings import to_toml
@@ -51,6 +52,8 @@ class Plan:
     networks: bool = True
     rescopes: bool = False
     """Keystone's default, which hardened clouds turn off. The commands of release 0.3.0 need it."""
+    barbicans: bool = False
+    """Whether each zone has a Barbican, which its gateways, Nova and Cinder use."""
 
 
 class Cloud:
@@ -93,6 +96,7 @@ class Cloud:
             plan.keystones, directories, plan.token_life_s, self.cluster.links, stack, rescopes=plan.rescopes
         )
         self.novas: dict[str, Nova] = {}
+        self.barbicans: dict[str, Barbican] = {}
         self.image_urls: dict[str, str] = {}
         for zone in ZONES:
             transport = f"rabbit://{USER}:{PASSWORD}@{HOST}:{self._rabbit.port}/{zone}"
@@ -103,6 +107,8 @@ class Cloud:
             settings = disks, self.identity.nova_settings(zone), plan.nova
             self.novas[zone] = Nova(site, stack, self.cephs.get(zone), *settings)
             self.neutrons[zone] = Neutron(site, stack)
+            if plan.barbicans:
+                self.barbicans[zone] = Barbican(base / zone / "barbican", site.auth_url, stack)
             if plan.volumes:
                 self.cinders[zone] = Cinder(site, stack, self.cephs[zone])
             address = self.cluster.zones[zone].url.removeprefix("http://")
@@ -118,7 +124,8 @@ class Cloud:
         guest.build(self.base)
         self._database.start()
         keystones = [partial(keystone.start, region=zone) for zone, keystone in self.identity.own.items()]
-        self._together(self._rabbit.start, *keystones, *(nova.prepare for nova in self.novas.values()))
+        barbicans = [barbican.start for barbican in self.barbicans.values()]
+        self._together(self._rabbit.start, *keystones, *barbicans, *(nova.prepare for nova in self.novas.values()))
         for service in (service for zone in ZONES for service in self.services(zone).values()):
             service.create_database()
             self.cluster.adopt([service])
@@ -130,6 +137,8 @@ class Cloud:
             services |= {kind: service.url for kind, service in self.services(zone).items()}
             if zone == OTHER and self.cinders:  # both forms of Cinder's address are common
                 services["block-storage"] += "/$(project_id)s"
+            if zone in self.barbicans:
+                services["key-manager"] = self.barbicans[zone].url
             self.identity.offer(zone, image=self.image_urls[zone], **services)
             self._configure_gateways(zone)
             self.cluster.start_process(nova.process.name)
@@ -140,6 +149,7 @@ class Cloud:
         """Run the steps at once. Meanwhile the state file gets their processes, for `make down`."""
         others: list[Process] = [self._database.process, self._rabbit.epmd, self._rabbit.server]
         others += [keystone.process for keystone in self.identity.own.values()]
+        others += [barbican.process for barbican in self.barbicans.values()]
         others += [process for nova in self.novas.values() for process in nova.processes]
         for zone, cluster in self.cephs.items():
             for daemon in (cluster.monitor, cluster.osd, cluster.manager):
@@ -163,6 +173,8 @@ class Cloud:
             self.identity.configure_gateway(zone, config)
             with config.open("a") as file:
                 file.write(f"\n[[stores]]\n{to_toml(own.store() if own else STORE)}")
+                if zone in self.barbicans:
+                    file.write(to_toml({"key_manager": {"region": zone, "wait_max_s": WAIT_MAX_S}}))
 
     def gateways(self, zone: str) -> list[str]:
         """The names of the zone's gateway processes."""
@@ -227,6 +239,8 @@ class Cloud:
         self.novas[zone].destroy()
         for service in self.services(zone).values():
             service.kill()
+        if zone in self.barbicans:
+            self.barbicans[zone].process.kill()
         if own := self.cephs.get(zone):
             own.osd.kill()  # its data are in memory
         if zone in self.identity.own:

@@ -176,6 +176,7 @@ def configure(file: Path, site: Site, *settings: Settings) -> None:
         "DEFAULT": {"host": f"{site.zone}-host", "state_path": file.parent, "transport_url": site.transport_url},
         "keystone_authtoken": site.account | {"interface": "public", "service_token_roles_required": "true"},
         "service_user": site.account | {"send_service_user_token": "true"},
+        "barbican": {"auth_endpoint": site.auth_url, "barbican_region_name": site.zone},
         "oslo_concurrency": {"lock_path": file.parent / "locks"},
     }
     _write(file, common, _PATIENT, *settings)

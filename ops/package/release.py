@@ -51,7 +51,7 @@ def build_wheel(source: Path, into: Path) -> Path:
 def run_time_lock(lock: str) -> str:
     """The part of the development lock that the product needs to run: so it is shipped with the tested versions."""
     blocks = re.split(r"\n(?=[A-Za-z0-9])", lock.strip())
-    needed = {_OWN_REQUIREMENT, "aiormq"}  # optional, but a package has no pip to add it
+    needed = {_OWN_REQUIREMENT, "aiormq", "cursive"}  # optional, but a package has no pip to add them
     while more := {_name(block) for block in blocks if _required_by(block) & needed} - needed:
         needed |= more
     return "".join(f"{block}\n" for block in blocks if _name(block) in needed)

@@ -151,9 +151,11 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     }
     shared = inventory["raftreg_gateways"]["vars"]
     shared["raftreg_gateway_files"] = {"s3-secret": Unsafe(AWKWARD)}
+    certificates = {"7c0e3b52-41d6-4f0a-9c55-2d8be1a6f903": "e19a6d07-85bc-4a31-b7f2-603c9d54ae18"}
     shared["raftreg_gateway_settings"] |= {
         "import": {"inject": {"a.b c": Unsafe(AWKWARD[2:] + "\n")}},
         "group": {"copies": 3},
+        "key_manager": {"url": "https://barbican.{{ raftreg_zone }}.example", "certificates": certificates},
     }
     s3 = {"name": "s3", "type": "s3", "endpoint": "https://s3.example", "bucket": "images", "access_key": "007"}
     shared["raftreg_gateway_settings"]["stores"].append(s3 | {"secret_key_file": "s3-secret"})
@@ -169,6 +171,8 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     assert (gateways["oslo"].zone, gateways["oslo"].advertise) == ("no", "https://[fd00::2]:9293")
     assert gateways["fra1"].auth.keystone.url == "https://keystone.fra.example:5000/v3"
     assert gateways["fra1"].imports.inject == {"a.b c": AWKWARD[2:] + "\n"}
+    assert gateways["fra1"].key_manager.url == "https://barbican.fra.example"
+    assert gateways["fra1"].key_manager.certificates == certificates
     assert gateways["fra1"].stores[1].access_key == "007"
     assert cloud["zones"]["no"]["endpoints"]["public"] == "https://images.no.example:9292"
     proxied = [cloud["gateways"]["ams_4"]["haproxy"][f"IMAGES_{number}"] for number in (1, 2, 3)]

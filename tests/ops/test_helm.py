@@ -135,6 +135,7 @@ def test_the_programs_accept_the_files_of_the_guide_with_ipv6(tmp_path):
     peer = peer_config.load(tmp_path / "r-registry-2.toml")
     gateway = gateway_config.load(tmp_path / "r-gateway-1.toml")
     assert gateway.cors.allowed_origin == ("https://dashboard.example",)
+    assert gateway.key_manager.url == "https://barbican.ams.example:9311"
     assert (peer.name, peer.api_listen, peer.limits.disk_reserve_bytes) == ("r-registry-2", "[::]:9591", 2**33)
     assert (gateway.group.name, gateway.listen, gateway.limits.disk_reserve_bytes) == (
         "r-gateway-1",

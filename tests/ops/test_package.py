@@ -156,7 +156,7 @@ def required_by(name: str) -> set[str]:
 def test_a_release_has_all_that_the_product_requires_and_no_tool_of_development() -> None:
     lock = release.run_time_lock((setup.LOCKS / "dev.txt").read_text())
     shipped = set(re.findall(r"(?m)^([\w.-]+)==", lock))
-    assert required_by("raftreg") <= shipped
+    assert required_by("raftreg") | required_by("cursive") | {"aiormq", "cursive"} <= shipped
     assert not shipped & {"pytest", "mypy", "ruff", "hypothesis", "shtab"}
 
 
@@ -183,6 +183,7 @@ def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path
         "import pkgutil, raftreg, zonegw\n"
         "for top in raftreg, zonegw:\n"
         "    for module in pkgutil.walk_packages(top.__path__, top.__name__ + '.'): __import__(module.name)\n"
+        "zonegw.key_manager.signatures.load_cursive()\n"
         "print(raftreg.__file__)"
     )
     assert release.run(root / deb.ENVIRONMENT / "bin/python", "-I", "-c", import_all).startswith(str(root))

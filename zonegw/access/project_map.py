@@ -7,24 +7,13 @@ and get, so that they see the IDs of their Keystone.
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar, cast
 
-_Id = TypeVar("_Id", bound=str | None)
+from zonegw.access.id_map import IdMap
+
 _Owned = TypeVar("_Owned", bound=Mapping[str, Any])
 
 
-class ProjectMap:
-    """IDs in the catalogue by local ID, one to one. Other IDs are the same in both."""
-
-    def __init__(self, pairs: Mapping[str, str]) -> None:
-        self._inward: Mapping[Any, Any] = pairs
-        self._outward: Mapping[Any, Any] = {shared: local for local, shared in pairs.items()}
-
-    def inward(self, project: _Id) -> _Id:
-        """The catalogue's ID for a local one."""
-        return cast("_Id", self._inward.get(project, project))
-
-    def outward(self, project: _Id) -> _Id:
-        """The local ID for one of the catalogue."""
-        return cast("_Id", self._outward.get(project, project))
+class ProjectMap(IdMap):
+    """Translates project IDs, and the field `owner`."""
 
     def has(self, project: str) -> bool:
         """Whether a line names this ID of the catalogue."""

@@ -31,25 +31,29 @@ from zonegw.images.images import Images
 from zonegw.images.members import Members
 from zonegw.images.metadefs import Metadefs
 from zonegw.imports.imports import Imports
+from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.metrics import GatewayMetrics
 
 
 def images_routes(
     config: Config, metrics: GatewayMetrics, downloads: Downloads, *, images: Images, data: ImageData,
-    metadefs: Metadefs, imports: Imports, stores: StoreNames, cache: CacheV2,
+    metadefs: Metadefs, imports: Imports, stores: StoreNames, cache: CacheV2, encryption_keys: EncryptionKeys,
 ) -> list[web.RouteDef]:  # fmt: skip
     """The routes that work on the zone's database."""
     limits, links = config.limits, Links(config.public_url, config.trusted_proxies)
     importing = ImportV2(images, data, imports, stores, limits)
     members, pages = Members(images, shared_only=False), CachedPages(images)
-    v2 = ImagesV2(images, data, limits, links, downloads, importing.headers, config.show_locations, pages, stores)
+    v2 = ImagesV2(
+        images, data, limits, links, downloads, importing.headers, config.show_locations, pages, stores, encryption_keys
+    )
+    images_v1 = ImagesV1(images, data, members, limits, stores, downloads, metrics, pages, encryption_keys)
     return [
         *v2.routes(),
         *importing.routes(),
         *cache.routes(),
         *TasksV2(images, imports).routes(),
         *SharingV2(images, Members(images, shared_only=True)).routes(),
-        *(ImagesV1(images, data, members, limits, stores, downloads, metrics, pages).routes() if config.v1 else ()),
+        *(images_v1.routes() if config.v1 else ()),
         *MetadefsV2(metadefs, limits, config.projects).routes(),
     ]
 

@@ -22,6 +22,7 @@ from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, UnsupportedMediaType
 from zonegw.images.images import Request
 from zonegw.images.turns import Turns
+from zonegw.key_manager.barbican import ClientTokens
 from zonegw.records import Image
 
 OCTETS = "application/octet-stream"
@@ -47,6 +48,15 @@ def identity(request: web.Request) -> Identity:
 def caller(request: web.Request) -> Request:
     """The client's identity, request ID and wait, as use cases take them."""
     return Request(identity(request), request_id(request), request._state.get(WAIT_S))
+
+
+def client_tokens(request: web.Request) -> ClientTokens | None:
+    """Return the client's Keystone tokens, for Barbican. A static token is never passed on."""
+    who = identity(request)
+    is_static = who.scope is not None and who.scope.user_domain_id is None
+    if is_static or "X-Auth-Token" not in request.headers:
+        return None
+    return ClientTokens(who.project, request.headers)
 
 
 def json_response(body: Any, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:

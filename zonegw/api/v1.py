@@ -4,7 +4,7 @@ An image without a number does not exist here. The UUID is shown as a property t
 """
 
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial, wraps
 from typing import Any
 from uuid import uuid4
@@ -15,7 +15,16 @@ from aiohttp.typedefs import Handler
 
 from zonegw.api import v1_headers, v1_query
 from zonegw.api.cached_pages import CachedPages, Made
-from zonegw.api.context import OCTETS, caller, content_type, identity, images_text, json_body, json_response
+from zonegw.api.context import (
+    OCTETS,
+    caller,
+    client_tokens,
+    content_type,
+    identity,
+    images_text,
+    json_body,
+    json_response,
+)
 from zonegw.api.data_transfer import REPEATED_HEADER, Downloads, admission_of, has_data, received
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
@@ -28,6 +37,7 @@ from zonegw.errors import BadRequest, Conflict, NotFound, OutcomeUnknown
 from zonegw.images.images import Images
 from zonegw.images.members import Members
 from zonegw.images.pages import read_full_page
+from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.metrics import GatewayMetrics
 from zonegw.records import Image
 
@@ -49,6 +59,7 @@ class ImagesV1:
     downloads: Downloads
     metrics: GatewayMetrics
     pages: CachedPages
+    encryption_keys: EncryptionKeys
 
     def routes(self) -> list[web.RouteDef]:
         counted = self._counted
@@ -85,8 +96,8 @@ class ImagesV1:
         return await self.pages.answer(request, partial(self._page, v1_headers.document))
 
     async def _page(self, shown: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
-        query = v1_query.parse(self.images.projects.query(request.query.items()), identity(request), self.limits)
-        found = [*map(self.images.projects.shown, await read_full_page(self.images, identity(request), query))]
+        query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
+        found = [*map(self.images.with_local_ids, await read_full_page(self.images, identity(request), query))]
         return await images_text(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found), True
 
     # One image.
@@ -106,13 +117,14 @@ class ImagesV1:
     async def create(self, request: web.Request) -> web.StreamResponse:
         meta = self._meta(request)
         attributes, properties = v1_headers.new_image(meta)
+        properties = self.images.certificate_ids.taken(properties)
         body = await self._body(request)
         if body is None:
             image = await self.images.create(caller(request), None, attributes, properties, [], numbered=True)
         else:
             size, new = _announced_size(request, meta), NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
-            image = await self._uploaded(upload, body, lambda: None)  # a repetition makes another image
+            image = await self._uploaded(request, upload, body, lambda: None)  # a repetition makes another image
         return self._answer(image, status=201)
 
     @in_steps(Body.DATA_OR_NONE)
@@ -120,7 +132,8 @@ class ImagesV1:
         image = await self._image(request)
         meta = self._meta(request)
         purge = request.headers.get("x-glance-registry-purge-props", "true").lower() in v1_headers.TRUE_WORDS
-        changes = v1_headers.changes(meta, image, purge=purge)
+        changes = v1_headers.changes(meta, self.images.certificate_ids.shown(image), purge=purge)
+        changes = replace(changes, set=self.images.certificate_ids.taken_update(changes.set, image))
         body = await self._body(request)
         if body is not None and image["status"] not in ("queued", "saving"):
             raise Conflict("Cannot upload to an unqueued image")
@@ -129,15 +142,18 @@ class ImagesV1:
         size = _announced_size(request, meta)
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
         upload.is_measured, upload.is_repeated = meta.size is not None, REPEATED_HEADER in request.headers
-        return self._answer(await self._uploaded(upload, body, admission_of(request)))
+        return self._answer(await self._uploaded(request, upload, body, admission_of(request)))
 
-    async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]) -> Image:
-        if (image := await self.data.upload(upload, body, on_admitted)) is None:
+    async def _uploaded(
+        self, request: web.Request, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]
+    ) -> Image:
+        if (image := await self.data.upload(upload, body, on_admitted, client_tokens(request))) is None:
             raise OutcomeUnknown("the image got these data, and was deleted before this answer")
         return image
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
-        await self.images.delete(caller(request), (await self._image(request))["uuid"])
+        image = await self._image(request)
+        await self.encryption_keys.delete_image(caller(request), image["uuid"], client_tokens(request))
         return web.Response()
 
     async def _image(self, request: web.Request) -> Image:
@@ -155,13 +171,13 @@ class ImagesV1:
         return meta
 
     def _headers(self, image: Image) -> dict[str, str]:
-        return v1_headers.to_headers(self.images.projects.shown(image)) | _place(image)
+        return v1_headers.to_headers(self.images.with_local_ids(image)) | _place(image)
 
     def _data_headers(self, image: Image) -> dict[str, str]:
         return self._headers(image) | {"Content-Type": OCTETS}
 
     def _answer(self, image: Image, *, status: int = 200) -> web.Response:
-        shown = v1_headers.document(self.images.projects.shown(image))
+        shown = v1_headers.document(self.images.with_local_ids(image))
         return json_response({"image": shown}, status=status, headers=_place(image))
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:

@@ -15,6 +15,7 @@ from zonegw.api.context import (
     OCTETS,
     Links,
     caller,
+    client_tokens,
     content_type,
     encoded_response,
     identity,
@@ -41,6 +42,7 @@ from zonegw.errors import NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page
 from zonegw.images.query import parse_query
+from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.records import Image
 
 # With the value "all", images are shown with the attributes that only this API has.
@@ -63,6 +65,7 @@ class ImagesV2:
     show_locations: bool
     pages: CachedPages
     stores: StoreNames
+    encryption_keys: EncryptionKeys
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -83,7 +86,7 @@ class ImagesV2:
 
     async def _page(self, request: web.Request) -> Made:
         who = identity(request)
-        query = parse_query(self.images.projects.query(request.query.items()), self.limits)
+        query = parse_query(self.images.catalogue_query(request.query.items()), self.limits)
         pairs = [(name, value) for name, value in request.query.items() if name != "marker"]
         others = {"first": _link(pairs), "schema": "/v2/schemas/images"}
         found = await read_page(self.images, who, query)
@@ -99,6 +102,7 @@ class ImagesV2:
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
         attributes = self.images.projects.taken(attributes)
+        properties = self.images.certificate_ids.taken(properties)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         headers = {"Location": f"{self.links.base(request)}/v2/images/{image['uuid']}", **self.import_headers()}
         return encoded_response(self._encoder(request)(image), status=201, headers=headers)
@@ -120,6 +124,7 @@ class ImagesV2:
             return encoded_response(self._encoder(request)(self.images.show_written(identity(request), current)))
         changes = parse_patch(content_type(request), body, current, self.limits)
         changes = replace(changes, set=self.images.projects.taken(changes.set))
+        changes = replace(changes, set=self.images.certificate_ids.taken_update(changes.set, current))
         image = await self.images.update(caller(request), current["uuid"], changes)
         return encoded_response(self._encoder(request)(image))
 
@@ -134,8 +139,8 @@ class ImagesV2:
             is_located = may_know and image["locations"]
             locations = self._shown_locations(who, image) if is_located else ()
             if not (locations or (is_located and with_aliases)):
-                return text_of(self.images.projects.shown(image), _without_locations, plain_in)
-            shown = present(self.images.projects.shown(image), plain_in)
+                return text_of(self.images.with_local_ids(image), _without_locations, plain_in)
+            shown = present(self.images.with_local_ids(image), plain_in)
             if locations:
                 shown |= {"locations": locations, "direct_url": locations[0]["url"]}
             if with_aliases:
@@ -163,7 +168,7 @@ class ImagesV2:
         return json_response(self.data.by_reference(image))
 
     async def delete(self, request: web.Request) -> web.Response:
-        await self.images.delete(caller(request), request.match_info["id"])
+        await self.encryption_keys.delete_image(caller(request), request.match_info["id"], client_tokens(request))
         return web.Response(status=204)
 
     # Data.
@@ -173,7 +178,7 @@ class ImagesV2:
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
         upload = upload_of(request, store=request.headers.get(STORE_HEADER))
-        await self.data.upload(upload, received(request, self.limits), admission_of(request))
+        await self.data.upload(upload, received(request, self.limits), admission_of(request), client_tokens(request))
         return web.Response(status=204)
 
     async def download(self, request: web.Request) -> web.StreamResponse:

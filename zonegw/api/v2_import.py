@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from zonegw.api.context import OCTETS, caller, content_type, identity, json_body, json_response
+from zonegw.api.context import OCTETS, caller, client_tokens, content_type, identity, json_body, json_response
 from zonegw.api.data_transfer import STORE_HEADER, admission_of, received, upload_of
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.imports import GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD
@@ -65,7 +65,7 @@ class ImportV2:
     @in_steps(Body.JSON)
     async def start(self, request: web.Request) -> web.Response:
         wanted = parse_import(await json_body(request, self.limits), request.headers.get(STORE_HEADER))
-        await self.imports.start(caller(request), request.match_info["id"], wanted)
+        await self.imports.start(caller(request), request.match_info["id"], wanted, client_tokens(request))
         return web.Response(status=202)
 
     @in_steps(Body.JSON)
@@ -73,9 +73,9 @@ class ImportV2:
         """Give the image the data at a URL: in place if Nova has put them into Ceph, else as a copy."""
         wanted, uuid = parse_location(await json_body(request, self.limits)), request.match_info["id"]
         if wanted.uri and wanted.uri.startswith(RBD):
-            await self.data.adopt_snapshot(caller(request), uuid, wanted.uri, wanted.sha512)
+            await self.data.adopt_snapshot(caller(request), uuid, wanted.uri, wanted.sha512, client_tokens(request))
         else:
-            await self.imports.start(caller(request), uuid, wanted)
+            await self.imports.start(caller(request), uuid, wanted, client_tokens(request))
         return web.Response(status=202)
 
     async def methods(self, request: web.Request) -> web.Response:

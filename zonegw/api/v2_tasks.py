@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from zonegw.api.context import caller, identity, json_body, json_response, page
+from zonegw.api.context import caller, client_tokens, identity, json_body, json_response, page
 from zonegw.api.schema import timestamp
 from zonegw.api.v2_patch import parse_create
 from zonegw.config.imports import WEB_DOWNLOAD
@@ -57,12 +57,13 @@ class TasksV2:
         uri, described = parse_task(await json_body(request, self.images.limits))
         uuid, attributes, properties, tags = parse_create(described, self.images.limits)
         attributes = self.images.projects.taken(attributes)
+        properties = self.images.certificate_ids.taken(properties)
         wanted = Wanted(WEB_DOWNLOAD, uri)
         checked = self.images.check_create(identity(request), attributes, properties, tags)
         self.imports.check_new(caller(request), checked, wanted)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         try:
-            await self.imports.start(caller(request), image["uuid"], wanted, within_write=True)
+            await self.imports.start(caller(request), image["uuid"], wanted, client_tokens(request), within_write=True)
         except GatewayError:
             await self.images.delete(caller(request), image["uuid"])
             raise

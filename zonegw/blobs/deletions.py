@@ -7,7 +7,7 @@ own delete, or the registry's answer about an image that a resync did not find. 
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import islice
@@ -220,8 +220,15 @@ class Deletions:
 
     async def _confirm_all(self) -> None:
         most = self._limits.deletions_batch_max
-        while self._registry.up and (rows := list(islice(self._store.read().scan("confirmations"), most))):
-            await each_row([key for key, _ in rows], self._confirm, partial(self._db.quarantine.row, "confirmations"))
+        while self._registry.up and (keys := list(islice(self._due_confirmations(), most))):
+            await each_row(keys, self._confirm, partial(self._db.quarantine.row, "confirmations"))
+
+    def _due_confirmations(self) -> Iterator[bytes]:
+        read = self._store.read()
+        for key, _ in read.scan("confirmations"):
+            undeleted = fates.undeleted_as(read, key)
+            if undeleted is None or self._catalogue.pending_create(read, undeleted) is None:
+                yield key
 
     async def _confirm(self, keys: list[bytes]) -> None:
         await self._store.durable()

@@ -30,7 +30,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, LeaseLost, QuotaExceeded
 from zonegw.fair_queue import FairQueue
-from zonegw.records import Location, StoredLocation
+from zonegw.records import Location, Signature, StoredLocation
 from zonegw.stores.interface import Stored, Target, gather, mint_key
 
 # Disk format and container format.
@@ -56,6 +56,8 @@ class Grant(msgspec.Struct):
     earlier: Attempt | None = None
     # Whether the data are the backup of a volume.
     is_volume: bool = False
+    # The signature that the data must match.
+    signature: Signature | None = None
 
 
 class RunningTransfers:

@@ -57,9 +57,12 @@ def _check(arguments: argparse.Namespace) -> int:
 
 
 def _understood(chosen: Config) -> Iterator[str]:
-    """Yield the map of projects and the quotas in words."""
+    """Yield the maps of IDs and the quotas in words."""
     for local, shared in chosen.auth.projects.items():
         yield f"project {local} of this zone is {shared} in the catalogue"
+    if chosen.key_manager is not None:
+        for local, shared in chosen.key_manager.certificates.items():
+            yield f"certificate {local} of this zone is {shared} in the catalogue"
     ids = {typed: meant for meant, typed in chosen.quotas.spellings.items()}
     tables = {f"project {ids.get(typed, typed)}": table for typed, table in chosen.quotas.projects.items()}
     for whose, table in {"each project": chosen.quotas, **tables}.items():
@@ -131,6 +134,15 @@ def _gateway_problems(chosen: Config) -> list[str]:
     if keystone is not None:
         places.append(("auth.keystone.url", keystone.url))
         authorities["auth.keystone.ca_file"] = keystone.ca_file
+    if chosen.key_manager is not None:
+        from zonegw.key_manager.signatures import load_cursive
+
+        places.append(("key_manager.url", chosen.key_manager.url))
+        authorities["key_manager.ca_file"] = chosen.key_manager.ca_file
+        try:
+            load_cursive()
+        except ConfigError as error:
+            problems += error.problems
     for store in chosen.stores:
         if isinstance(store, SwiftConfig | S3Config):
             authorities[f"{store.key}.ca_file"] = store.ca_file

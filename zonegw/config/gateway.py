@@ -36,6 +36,7 @@ from raftreg.service.settings import (
 from raftreg.service.typed_files import check_value, plain
 from raftreg.service.typed_values import keystone_form
 from zonegw import aliases
+from zonegw.access.certificate_map import CertificateMap
 from zonegw.access.policy import Policy
 from zonegw.access.project_map import ProjectMap
 from zonegw.access.property_protection import PropertyProtections
@@ -46,6 +47,7 @@ from zonegw.config.group import Address, GroupRules
 from zonegw.config.group import Name as Name
 from zonegw.config.imports import ImportRules, Network
 from zonegw.config.inspection import InspectionRules
+from zonegw.config.key_manager import KeyManagerConfig
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import DISK_KEYS, Limits
 from zonegw.config.notifications import NotificationRules
@@ -262,10 +264,16 @@ class Config:
     """Copy the public images of other zones into the default store, so that they boot during a partition. The copies
     count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence.
     "if-new" means true if the zone's database was created by release 0.4.0 or later."""
+    key_manager: KeyManagerConfig | None = None
+    """The zone's Barbican. With it, the gateway verifies signatures, and deletes encryption keys with their images."""
 
     @property
     def projects(self) -> ProjectMap:
         return self.auth.project_map
+
+    @property
+    def certificate_ids(self) -> CertificateMap:
+        return CertificateMap(self.key_manager.certificates if self.key_manager else {})
 
     @property
     def own_stores(self) -> list[str]:
@@ -306,6 +314,8 @@ class Config:
              'for Keystone, auth.methods must contain "keystone" and there must be a table [auth.keystone]'),
             (not self.quotas.keystone or (auth.keystone is not None and bool(auth.keystone.user)),
              "quotas.keystone needs [auth.keystone] with a user: only users can have a role for the whole system"),
+            (self.key_manager is None or auth.keystone is not None,
+             "key_manager needs [auth.keystone]: the gateway uses Barbican with its clients' Keystone tokens"),
             (self.tls is not None or not (self.interzone_listen or is_https),
              "https endpoints and interzone.listen need [tls] with ca, cert and key"),
             (self.interzone_listen is None or bool(self.advertise),

@@ -4,9 +4,11 @@ Use cases, drainer and feed consumer call it in the transaction of the change, s
 remove data that an image still owns. Removal itself happens after the commit, in the background.
 """
 
+import logging
 from collections.abc import Callable
 from functools import partial
 
+from raftreg.service.printing import printable
 from zonegw.blobs.keys import borrowed, is_borrowed, is_valid
 from zonegw.blobs.ledger import owners, prefetched_copies
 from zonegw.blobs.ledger.reclaim import Reclaim
@@ -18,8 +20,10 @@ from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
-from zonegw.records import Actor, Image, Location
+from zonegw.records import Actor, Image, Location, key_to_delete
 from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
 
 
 class DataLifecycle:
@@ -119,6 +123,12 @@ class DataLifecycle:
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)
+        if image["home_zone"] == self._zone != by.get("zone") and (key := key_to_delete(image["properties"])):
+            logger.warning(
+                "encryption key %.80s of image %s stays, unless the zone that deleted the image uses the same Barbican",
+                printable(key),
+                image["uuid"],
+            )
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])
         if former_names.retained(txn, image["uuid"]) is None:

@@ -1,6 +1,7 @@
-"""Adoption: an object that is in a store of this zone already becomes the data of a queued image, unread.
+"""Adoption: an object that is in a store of this zone already becomes the data of a queued image.
 
-Its hashes follow (`late_hashes`). Nothing was written, so one step at the leader suffices.
+Only a signed object is read first. Its hashes follow (`late_hashes`). Nothing was written, so one step at the leader
+suffices.
 """
 
 from typing import ClassVar
@@ -11,18 +12,25 @@ from zonegw.blobs.steps import Step
 from zonegw.data import completeness
 from zonegw.errors import BadRequest, Conflict
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Image, Location
+from zonegw.records import Image, Location, Signature, signature_in
 
 
-class Adopt(Step[None]):
+class Adopt(Step[Signature | None]):
+    """Gives the object to the image.
+
+    With `verifies_signature`, an image with a signature other than `verified` is not changed. The result is then that
+    signature: the caller verifies it, and repeats the step."""
+
     changes_image: ClassVar[bool] = True
 
     request: Request
     uuid: str
     placed: Location
+    verifies_signature: bool = False
+    verified: Signature | None = None
 
 
-async def take(images: Images, step: Adopt) -> None:
+async def take(images: Images, step: Adopt) -> Signature | None:
     """At the leader. A repetition succeeds, also the client's: Nova destroys its snapshot after any error."""
     request, placed = step.request, step.placed
     with images.store.transaction() as txn:
@@ -35,9 +43,13 @@ async def take(images: Images, step: Adopt) -> None:
             completeness.check_stated_size(image, placed["size"])
             check_size(placed["size"] or 0, images.limits)
             images.quotas.check_size(txn, image["owner"], placed["size"] or 0)
+            signature = signature_in(image["properties"]) if step.verifies_signature else None
+            if signature not in (None, step.verified):
+                return signature
             changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))
             position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)
     await (images.settle_again(image, position, there, request) if position else images.store.durable())
+    return None
 
 
 def _object(location: Location) -> tuple[str | None, str, str]:

@@ -4,7 +4,7 @@ An image becomes active only after its data are durable in their store (`zonegw.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -22,9 +22,11 @@ from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
 from zonegw.database import prefetched, replicas
 from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
+from zonegw.errors import BadRequest, Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Image, Location
+from zonegw.key_manager.barbican import ClientTokens
+from zonegw.key_manager.signatures import Certificates, Verifier
+from zonegw.records import Image, Location, Signature
 from zonegw.stores.interface import is_key
 from zonegw.stores.rbd import RbdStore
 
@@ -32,21 +34,32 @@ from zonegw.stores.rbd import RbdStore
 class ImageData:
     """Data use cases of one gateway."""
 
-    def __init__(self, images: Images, blobs: Blobs, stores: StoreNames, inspection: InspectionRules) -> None:
+    def __init__(
+        self, images: Images, blobs: Blobs, stores: StoreNames, inspection: InspectionRules, certificates: Certificates
+    ) -> None:
+        self.certificates = certificates
         self._images, self._stores, self._inspection = images, stores, inspection
         self._own, self._ingest, self._reader, self._cache = blobs.own_stores, blobs.ingest, blobs.reader, blobs.cache
         self._cephs = {store.name: store for store in self._own.remote() if isinstance(store, RbdStore)}
 
     async def upload(
-        self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None] = lambda: None
+        self,
+        upload: Upload,
+        body: AsyncIterator[bytes],
+        on_admitted: Callable[[], None] = lambda: None,
+        tokens: ClientTokens | None = None,
     ) -> Image | None:
         """Write `body` to a store, when a place is free, and make the image active or its data staged. Returns what
-        `FinishUpload` does. From `on_admitted` on, the zone remembers this attempt."""
+        `FinishUpload` does. From `on_admitted` on, the zone remembers this attempt. The certificate of a signed
+        image is read with `tokens`."""
         async with self._ingest.arrival() as arrival:
-            grant = await arrival.begin(BeginUpload(arrival.ticket, upload, self._images.limits.upload_wait_max_s))
+            wait_s = self._images.limits.upload_wait_max_s
+            grant = await arrival.begin(BeginUpload(arrival.ticket, upload, wait_s, self.certificates.is_enabled))
             image, earlier, key = grant.image, grant.earlier, arrival.ticket.key
             on_admitted()
-            is_first = upload.may_be_a_rest and (earlier is None or earlier.size == 0)
+            # Before the upload takes a place, so that a slow Barbican holds up no unsigned upload.
+            verifier = await self._verifier(upload.uuid, grant.signature, tokens) if grant.signature else None
+            is_first = upload.may_be_a_rest and verifier is None and (earlier is None or earlier.size == 0)
             async with self._ingest.transfers.places.place(image["owner"]):
                 if earlier is not None and earlier.head:
                     body = completeness.beginning_like(earlier, body)
@@ -55,8 +68,11 @@ class ImageData:
                     body = await completeness.noted(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
                 body = inspection.of(body) if inspection else body
+                body = verifier.of(body) if verifier else body
                 try:
                     placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
+                    if verifier:
+                        await verifier.verify()
                 except Exception as error:
                     if is_first and inspection and inspection.has_refused_header:  # a rest has no header at all
                         await self._note(upload, Attempt(key, size=0))
@@ -69,6 +85,9 @@ class ImageData:
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
             return cast("Image | None", await arrival.finish(finish))
 
+    async def _verifier(self, uuid: str, signature: Signature, tokens: ClientTokens | None) -> Verifier:
+        return Verifier(uuid, await self.certificates.check_for(signature, tokens))
+
     async def _note(self, upload: Upload, attempt: Attempt) -> None:
         with suppress(GatewayError):
             await self._ingest.ask(NoteAttempt(upload.uuid, attempt))
@@ -78,7 +97,7 @@ class ImageData:
 
     async def adopt(
         self, request: Request, uuid: str, store: str, name: str, *, is_borrowed: bool, sha512: str | None = None,
-        within_write: bool = False,
+        within_write: bool = False, tokens: ClientTokens | None = None,
     ) -> None:  # fmt: skip
         """Make the image active with an object that is in a store of this zone already. The caller must be entitled to
         the object. Unless it is borrowed, it is deleted with the image, so it must have the image's UUID as its name.
@@ -89,18 +108,42 @@ class ImageData:
         if not self._own.is_shared(store) or (size := await chosen.size(name)) is None:
             raise BadRequest(f"store {store} has no object {name} that all gateways of zone {self._own.zone} can read")
         at = Location(zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active")
-        step = adoption.Adopt(request, uuid, at)
-        await (adoption.take(self._images, step) if within_write else self._ingest.ask(step))
+        step = adoption.Adopt(request, uuid, at, self.certificates.is_enabled)
+        signature = await (adoption.take(self._images, step) if within_write else self._ingest.ask(step))
+        if signature is None:
+            return
+        if within_write:  # reading a whole disk would block a leadership transfer
+            raise BadRequest("a PATCH can't add a location to a signed image: use POST /v2/images/ID/locations")
+        verifier = await self._verifier(uuid, signature, tokens)
+        async with aclosing(Data.in_store(chosen, name, size).whole(self._images.limits.data_chunk_bytes)) as data:
+            await verifier.verify_all(data)
+        step.verified = signature
+        if await self._ingest.ask(step) is not None:
+            raise Conflict("the image's signature was changed during its verification: add the location again")
 
     async def adopt_snapshot(
-        self, request: Request, uuid: str, url: str, sha512: str | None, *, within_write: bool = False
+        self,
+        request: Request,
+        uuid: str,
+        url: str,
+        sha512: str | None,
+        tokens: ClientTokens | None = None,
+        *,
+        within_write: bool = False,
     ) -> None:
         """Adopt the RBD image that Nova has made of a server's disk. Raises BadRequest, Forbidden, Unavailable."""
         store, name = await self._in_ceph(url)
         if not request.who.is_service:
             raise Forbidden("only a service adds a location in Ceph: set send_service_user_token in nova.conf")
         await self.adopt(
-            request, uuid.lower(), store, name, is_borrowed=False, sha512=sha512, within_write=within_write
+            request,
+            uuid.lower(),
+            store,
+            name,
+            is_borrowed=False,
+            sha512=sha512,
+            within_write=within_write,
+            tokens=tokens,
         )
 
     async def _in_ceph(self, url: str) -> tuple[str, str]:

@@ -9,6 +9,7 @@ from zonegw.data.undelete import Undelete
 from zonegw.data.upload_steps import UploadSteps
 from zonegw.database.subsystem import Database
 from zonegw.images.images import Images
+from zonegw.key_manager.signatures import Certificates
 from zonegw.subsystem import Subsystem, Tasks
 from zonegw.sync.zones import Zones
 
@@ -16,10 +17,12 @@ from zonegw.sync.zones import Zones
 class DataUseCases(Subsystem):
     """`adopted` is that of `Reclaim`."""
 
-    def __init__(self, db: Database, blobs: Blobs, images: Images, zones: Zones, adopted: set[str]) -> None:
+    def __init__(
+        self, db: Database, blobs: Blobs, images: Images, zones: Zones, adopted: set[str], certificates: Certificates
+    ) -> None:
         config, own, ledger, self._db = db.config, blobs.own_stores, blobs.ledger, db
         self.stores = StoreNames(own, zones.with_endpoints, blobs.machine.link.client, config.limits)
-        self.image_data = ImageData(images, blobs, self.stores, config.inspection)
+        self.image_data = ImageData(images, blobs, self.stores, config.inspection, certificates)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
         self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches)
         self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)

@@ -11,7 +11,7 @@ from uuid import uuid4
 from raftreg.service import recovery_points
 from zonegw.access.identity import Identity
 from zonegw.blobs.deletions import Deletions
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger import fates, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.stores import OwnStores
@@ -21,7 +21,7 @@ from zonegw.errors import Conflict, Degraded, NotFound
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.sizes import check_growth
-from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow, Undeleted
+from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow, Undeleted, key_to_delete
 
 PROPERTY = "undeleted_from"
 PURGED = "an operator has purged it"
@@ -62,7 +62,11 @@ class Undelete:
                     "a deduplicated image with `zonegw data extract`"
                 )
             image, position = self._create(txn, trashed["image"], [_own(at) for at in own])
-            self._deletions.confirm(txn, trashed["image"]["number"])
+            number = trashed["image"]["number"]
+            self._deletions.confirm(txn, number)
+            if number is not None and key_to_delete(image["properties"]):
+                # After the confirmation, another zone deletes the encryption key unless it knows the new image.
+                fates.note_undeleted(txn, number, image["uuid"])
             self._trash.remove(txn, trashed)
         await self._images.settle(image, position)
         return image

@@ -24,7 +24,7 @@ from zonegw.data.store_names import StoreNames
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Image, Location, StoredLocation, UploadRow
+from zonegw.records import Image, Location, Signature, StoredLocation, UploadRow, signature_in
 
 # What the end of an upload must know of its beginning.
 _REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "created_at", "home_zone")
@@ -71,6 +71,7 @@ class BeginUpload(Step[Grant]):
     ticket: Ticket
     upload: Upload
     wait_s: float = Step.patience_s
+    verifies_signature: bool = False
 
     def patience(self) -> float:
         return self.wait_s
@@ -134,14 +135,18 @@ class UploadSteps:
             stores = self._stores
             target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
             allowance = self._allowance(txn, upload, image["owner"])
-            if (earlier := _note_begin(txn, step) if upload.may_be_a_rest else None) and not earlier.head:
+            signature = _signature(image, upload) if step.verifies_signature else None
+            earlier = _note_begin(txn, step) if upload.may_be_a_rest else None
+            if signature is not None:
+                earlier = None  # the signature exposes a truncated retry
+            if earlier and not earlier.head:
                 completeness.check_as_long(earlier, upload.size)
             row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
             self._arrivals.begin(txn, step.ticket, target, row)
             if events := self._images.events:
                 events.data_arrive(txn, upload.uuid, None if upload.is_staged else stores.choose(upload.store))
         is_volume = server_disks.size_in(image.get("properties", {})) is not None
-        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier, is_volume)
+        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier, is_volume, signature)
 
     async def _note(self, step: NoteAttempt) -> None:
         with self._store.transaction() as txn:
@@ -253,6 +258,17 @@ class UploadSteps:
         )
         self._arrivals.note_position(txn, step.ticket, position)
         return position
+
+
+def _signature(image: Image, upload: Upload) -> Signature | None:
+    """Return the signature that the image will have after the upload. Staged data are verified by their import."""
+    if upload.is_staged:
+        return None
+    if upload.new is not None:
+        return signature_in(upload.new.properties)
+    changes = upload.changes or Changes()
+    kept = {name: value for name, value in image["properties"].items() if f"properties.{name}" not in changes.unset}
+    return signature_in(kept | {name.removeprefix("properties."): value for name, value in changes.set.items()})
 
 
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:

@@ -87,6 +87,7 @@ class Listeners:
         routes = parked.routes() + images_routes(
             self._config, role.machine.metrics, self._downloads, images=role.images, data=role.data.image_data,
             metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
+            encryption_keys=role.key_manager.encryption_keys,
         )  # fmt: skip
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         routes += RestoreLeases(self._config.policy, self._config.limits).routes()

@@ -23,6 +23,8 @@ from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.seen_tokens import Seen, SeenTokens
+from zonegw.key_manager.barbican import Barbican
+from zonegw.key_manager.signatures import load_cursive
 from zonegw.metrics import GatewayMetrics
 from zonegw.notifications.reports import Reports
 from zonegw.sync.zones import known_zones
@@ -46,6 +48,14 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
             "back. On its own this gateway would end the group's session with the registry"
         )
     return store
+
+
+def _barbican(config: Config, tokens: KeystoneTokens | None) -> Barbican | None:
+    """Return the client of the zone's key manager, if it has one. Raises ConfigError."""
+    if config.key_manager is None or tokens is None:
+        return None
+    load_cursive()
+    return Barbican(config.key_manager, tokens.keystone)
 
 
 class Machine:
@@ -72,6 +82,7 @@ class Machine:
         keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
         self.authenticator = Authenticator(config.auth, self.keystone_tokens)
+        self.barbican = _barbican(config, self.keystone_tokens)
 
         client = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.blobs = MachineBlobs(config, store, rows, own_stores or OwnStores(config), client, siblings, name, now_us)
@@ -83,6 +94,8 @@ class Machine:
     async def close(self) -> None:
         """Close links and stores, the database last. All background tasks must have ended."""
         await self.blobs.close()
+        if self.barbican is not None:
+            await self.barbican.close()
         if self.keystone_tokens is not None:
             await self.keystone_tokens.close()
         self.store.close()

@@ -32,6 +32,7 @@ from zonegw.images.activity import Activity
 from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.subsystem import Metadata
 from zonegw.imports.subsystem import Importing
+from zonegw.key_manager.subsystem import KeyManager
 from zonegw.notifications.subsystem import Notifications
 from zonegw.subsystem import Tasks
 from zonegw.sync.damaged_rows import DamagedRows
@@ -69,11 +70,25 @@ class Role:
             db, sync, lifecycle, activity, self.identity.unified_limits, events.notifier, blobs.predecessors
         )
         self.images = images = self.metadata.images
-        self.data = DataUseCases(db, blobs, images, sync.zones, lifecycle.reclaim.adopted)
+        self.key_manager = KeyManager(db, sync, images, blobs.ledger.trash, machine.barbican)
+        self.data = DataUseCases(
+            db, blobs, images, sync.zones, lifecycle.reclaim.adopted, self.key_manager.certificates
+        )
         self.copies = Copies(db, blobs, sync, images, lifecycle, machine.copying, self.identity.copy_owners)
         self.importing = Importing(db, blobs, images, self.data, self.copies.copier)
         self.glance_copies = GlanceCopies(self.store, blobs)
-        self.subsystems = db, sync, self.identity, blobs, events, self.metadata, self.data, self.copies, self.importing
+        self.subsystems = (
+            db,
+            sync,
+            self.identity,
+            blobs,
+            events,
+            self.metadata,
+            self.key_manager,
+            self.data,
+            self.copies,
+            self.importing,
+        )
         self.status = Status(db, sync, blobs.own_stores, self.background, self.subsystems)
         if self.store.is_writable:
             self._begin()

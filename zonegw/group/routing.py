@@ -24,7 +24,7 @@ from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
 from zonegw.api import data_transfer
 from zonegw.api.admission import REVISION
-from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, whole_body
+from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, client_tokens, whole_body
 from zonegw.api.data_transfer import received
 from zonegw.api.interzone import CALLER
 from zonegw.api.refusals import message_in
@@ -116,6 +116,7 @@ class Router:
     def __init__(self, config: Config, rules: GroupRules, replica: Replica, roles: Roles, peers: Peers) -> None:
         self._limits, self._rules, self._replica, self._roles, self._peers = config.limits, rules, replica, roles, peers
         self._links = Links(config.public_url, config.trusted_proxies)
+        self._has_key_manager = config.key_manager is not None
         self._reads = StaleReads(config, replica, roles)
         # Release 922449c refuses a project's 65th upload. Two gateways together leave half of that to the leader.
         self._forwarded_uploads = FairQueue(32, "uploads for a leader of an earlier release")
@@ -279,6 +280,8 @@ class Router:
     async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:
         origin = _Origin(request.get(IDENTITY), request_id(request), self._links.base(request), request.get(CALLER))
         headers = [*_passed_on(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
+        if self._has_key_manager and origin.identity is not None and (tokens := client_tokens(request)):
+            headers += tokens.headers.items()  # the leader uses Barbican with the client's rights
         body: bytes | AsyncIterator[bytes] | None = None
         if has_data:
             body = received(request, self._limits)

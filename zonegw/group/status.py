@@ -179,6 +179,8 @@ class GroupStatus:
             found["the [notifications]"] = repr(
                 (events.exchange, sorted(events.topics), sorted(events.disabled))
             ).encode()
+        if (key_manager := self._config.key_manager) is not None:
+            found["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
         return {what: sha256(content).hexdigest() for what, content in found.items()}
 
     def document(self) -> dict[str, Any]:

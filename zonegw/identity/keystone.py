@@ -94,6 +94,17 @@ _NO_TOKEN = (400, 403, 404, 413, 414, 431)
 _RULE = b"identity:validate_token"
 
 
+class _Endpoint(msgspec.Struct):
+    interface: str
+    url: str
+    region_id: str | None = None
+
+
+class _Service(msgspec.Struct):
+    type: str
+    endpoints: list[_Endpoint] = []
+
+
 class Keystone:
     """The requests to one Keystone. After one without an answer there is a pause, in which none is sent."""
 
@@ -195,6 +206,19 @@ class Keystone:
         async with self._patiently():
             token = await self._system_token()
             return [await self._got(path, token) for path in paths]
+
+    async def endpoints(self, service_type: str, interface: str, region: str | None) -> set[str]:
+        """Return a service's URLs in the service catalogue; without `region`, of all regions. Raises KeystoneAway."""
+        async with self._patiently():
+            _, token = await keystone_login.log_in(self._http(), self._config.url, self._login())
+            services = msgspec.convert(token.get("catalog", []), list[_Service])
+        return {
+            endpoint.url
+            for service in services
+            if service.type == service_type
+            for endpoint in service.endpoints
+            if endpoint.interface == interface and region in (None, endpoint.region_id)
+        }
 
     async def has_projects(self, ids: list[str]) -> list[bool]:
         """For each ID, whether Keystone has an enabled project. The account's own token will do if it has the role

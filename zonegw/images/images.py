@@ -124,6 +124,7 @@ class Images:
             config.limits,
             config.projects,
         )
+        self.certificate_ids = config.certificate_ids
         self.policy, self.protections = config.policy, config.protections
         self._registry, self._data, self.activity, self.quotas, self.events = registry, data, activity, quotas, events
         self._disk_formats, self._list_new_here = config.disk_formats, config.list_new == "here"
@@ -194,6 +195,14 @@ class Images:
         """The image without the properties that `who` may not read."""
         properties = self.protections.readable(who, image["properties"])
         return image if properties is image["properties"] else image | {"properties": properties}
+
+    def with_local_ids(self, image: Image) -> Image:
+        """Return the image with the IDs that this zone's Keystone and Barbican have for its owner and certificate."""
+        return self.certificate_ids.shown(self.projects.shown(image))
+
+    def catalogue_query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+        """Return the parameters of a client's list with the catalogue's IDs of owner and certificate."""
+        return self.certificate_ids.query(self.projects.query(pairs))
 
     def present(self, image: Image) -> Image:
         """An image that was just read from the committed view, with the status and attributes of its upload or

@@ -16,7 +16,7 @@ from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
-from zonegw.records import ImportStatus, StoredLocation
+from zonegw.records import ImportStatus, SignatureCheck, StoredLocation
 
 HOUR_US = 3_600_000_000
 
@@ -60,6 +60,8 @@ class Job:
     registered: list[str] = field(default_factory=list)
     # What the holder is doing, for the client.
     progress: str = ""
+    # For a signed image, until the job ends. The certificate was read during the client's request.
+    signature_check: SignatureCheck | None = None
 
     @property
     def who(self) -> Identity:

@@ -7,7 +7,6 @@ Images of other zones keep their owner: a line with its IDs the wrong way round 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Mapping
-from itertools import islice
 from typing import cast
 
 from raftreg.service.typed_values import keystone_form
@@ -17,13 +16,14 @@ from zonegw.database import listing
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, GatewayError
 from zonegw.images.images import Changes, Images, Request
+from zonegw.images.scan import images_in
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
 
 # Images with a local ID can come later too: by an undelete, a share, or a gateway that has not been restarted yet.
 LOOK_S, _RETRY_S = 60.0, 5.0
-_IMAGES_AT_ONCE, _RETRIED_MAX = 32, 1000
+_RETRIED_MAX = 1000
 _REQUEST = Request(Identity("zonegw", "", frozenset()))
 
 
@@ -53,7 +53,7 @@ class Remapping:
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
         """Yields the images that keep the local ID, each with the reason."""
         zone, is_used_elsewhere = self._images.zone, False
-        async for image in self._in([listing.owner_scope(local)]):
+        async for image in images_in(self._images, [listing.owner_scope(local)]):
             if image["home_zone"] != zone:
                 is_used_elsewhere = True
                 reason: str | None = (
@@ -64,24 +64,11 @@ class Remapping:
                 reason = await self._change(image["uuid"], local, shared)
             if reason:
                 yield image["uuid"], reason
-        async for image in self._in([listing.member_scope(local, status) for status in MEMBER_STATUSES]):
+        async for image in images_in(self._images, [listing.member_scope(local, status) for status in MEMBER_STATUSES]):
             if image["home_zone"] != zone and is_used_elsewhere:
                 yield image["uuid"], "other zones use that ID too"
             elif reason := await self._change(image["uuid"], local, shared):
                 yield image["uuid"], reason
-
-    async def _in(self, scopes: list[bytes]) -> AsyncIterator[Image]:
-        store, catalogue, after = self._images.store, self._images.catalogue, None
-        while True:
-            await asyncio.sleep(0)
-            walk = catalogue.walk(store.read(), listing.of_all_zones(scopes), "id", reverse=False, after=after)
-            if not (found := list(islice(walk, _IMAGES_AT_ONCE))):
-                return
-            for _, uuid in found:
-                if (image := catalogue.get(store.read(), uuid)) is not None:
-                    yield image
-            after = found[-1][0]
-            await store.durable()
 
     async def _change(self, uuid: str, local: str, shared: str) -> str | None:
         """Returns why the image can't be changed now."""

@@ -35,13 +35,15 @@ from zonegw.images.sizes import check_locations
 from zonegw.imports.job_steps import action_of
 from zonegw.imports.runner import is_web
 from zonegw.imports.web_download import WebDownload
-from zonegw.records import Attributes, Image
+from zonegw.key_manager.barbican import ClientTokens
+from zonegw.records import Attributes, Image, Signature, SignatureCheck, signature_in
 
 logger = logging.getLogger(__name__)
 
 # How often useless staged data are looked for.
 SWEEP_S = 600
 FOR_CLONES = "copy_image_for_clones"
+_NOT_COPIED = "the image can be downloaded, but not copied"
 NEEDED_STATUS = {GLANCE_DIRECT: "uploading", WEB_DOWNLOAD: "queued", COPY_IMAGE: "active", LOCATION: "queued"}
 
 
@@ -58,8 +60,11 @@ class Wanted:
     sha512: str | None = None
 
 
-class StartImport(Step[None]):
-    """Records the job with the ID `job`, which `holder` runs."""
+class StartImport(Step[Signature | None]):
+    """Records the job with the ID `job`, which `holder` runs.
+
+    With `verifies_signature`, the job of a signed image is recorded only with the `check` of its signature. Without
+    that, the result is the signature: the caller reads its certificate, and repeats the step."""
 
     changes_image: ClassVar[bool] = True
 
@@ -68,6 +73,8 @@ class StartImport(Step[None]):
     request: Request
     uuid: str
     wanted: Wanted
+    verifies_signature: bool = False
+    check: SignatureCheck | None = None
 
 
 class Imports:
@@ -84,26 +91,57 @@ class Imports:
     ) -> None:
         self._images, self._image_data, self._ingest, self._stores, self._web = images, image_data, ingest, stores, web
         self._staged, self._jobs, self._limits = images.activity.staged, images.activity.jobs, images.limits
+        self._certificates = image_data.certificates
         self.methods = rules.methods
 
     def handlers(self) -> Handlers:
         return {StartImport: self._start}
 
-    async def start(self, request: Request, uuid: str, wanted: Wanted, *, within_write: bool = False) -> None:
+    async def start(
+        self,
+        request: Request,
+        uuid: str,
+        wanted: Wanted,
+        tokens: ClientTokens | None = None,
+        *,
+        within_write: bool = False,
+    ) -> None:
         """Acknowledge an import, which then runs in the background; `within_write`: as part of a write at the leader.
-        Raises Glance's errors, and DataUnavailable if none of the stores can be reached now."""
-        step = StartImport(str(uuid4()), self._ingest.transfers.name, request, uuid.lower(), wanted)
+        The certificate of a signed image is read with `tokens`. Raises Glance's errors, and Unavailable if Barbican or
+        all of the stores are unreachable."""
+        holder = self._ingest.transfers.name
+        step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, self._certificates.is_enabled)
+        take = self._start if within_write else self._ingest.ask
         try:
-            await (self._start(step) if within_write else self._ingest.ask(step))
+            if signature := await take(step):
+                step.check = await self._signature_check(signature, wanted, tokens)
+                if await take(step):
+                    raise Conflict("the image's signature was changed during this request: import again")
         except (NotFound, Degraded) as error:
             if not self._is_for_clones(wanted):
                 raise
             # After a 409, Nova downloads the image. Any other refusal fails the build.
             self._images.show(request.who, uuid)
             why = error.message if isinstance(error, Degraded) else "it is deleted, and only retained"
-            raise Conflict(f"the image can be downloaded, but not copied: {why}") from None
+            raise Conflict(f"{_NOT_COPIED}: {why}") from None
 
-    async def _start(self, step: StartImport) -> None:
+    async def _signature_check(
+        self, signature: Signature, wanted: Wanted, tokens: ClientTokens | None
+    ) -> SignatureCheck:
+        """Read the signature's certificate. As in Glance, a refusal fails the job, and not the request.
+
+        A copy for clones gets Conflict instead of any failure, so that Nova downloads the image."""
+        if not self._is_for_clones(wanted):
+            return await self._certificates.check_for(signature, tokens)
+        try:
+            check = await self._certificates.check_for(signature, tokens)
+        except Unavailable as error:
+            raise Conflict(f"{_NOT_COPIED}: {error.message}", cause=error.cause) from None
+        if check["refusal"]:
+            raise Conflict(f"{_NOT_COPIED}: {check['refusal']}")
+        return check
+
+    async def _start(self, step: StartImport) -> Signature | None:
         request, uuid, wanted = step.request, step.uuid, step.wanted
         if self._jobs.get(step.job) is None:
             targets = self._startable(request, uuid, wanted)
@@ -112,11 +150,20 @@ class Imports:
             await self._stores.asked(targets)
         # This import or another one may have begun meanwhile.
         if self._jobs.get(step.job) is None and (targets := self._startable(request, uuid, wanted)):
+            if step.verifies_signature and (signature := self._unread_signature(step)):
+                return signature
             with self._images.store.transaction(grows=True) as txn:
                 if wanted.method == COPY_IMAGE:  # what was staged here are not the data that the image has by now
                     self._staged.discard(txn, uuid)
                 self._jobs.save(txn, self._job(step, targets))
         await self._images.store.durable()
+        return None
+
+    def _unread_signature(self, step: StartImport) -> Signature | None:
+        """Return the image's signature, unless the step has read its certificate."""
+        image = self._images.find(self._images.store.read(), step.request.who, step.uuid)
+        signature = signature_in(image["properties"])
+        return None if step.check and step.check["signature"] == signature else signature
 
     def _startable(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
         """The stores that lack the data. Raises what forbids the import now."""
@@ -205,6 +252,7 @@ class Imports:
             id=step.job, uuid=step.uuid, method=wanted.method, stores=targets, must_succeed=wanted.must_succeed,
             user=who.user, project=who.project, roles=sorted(who.roles), created_us=now, updated_us=now,
             request_id=step.request.request_id, uri=wanted.uri, sha512=wanted.sha512, identity=who, holder=step.holder,
+            signature_check=step.check,
         )  # fmt: skip
 
     async def sweep(self) -> None:

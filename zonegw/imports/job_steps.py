@@ -272,7 +272,12 @@ class JobSteps:
         self._staged.discard(txn, job.uuid)
         self._abandon(txn, job)
         result = {"status": "failure", "message": step.problem, "failed": [*job.failed, *job.stores]}
-        return {"placed": [], "stores": [], **(result if step.problem else {"status": "success"})}
+        return {
+            "placed": [],
+            "stores": [],
+            "signature_check": None,
+            **(result if step.problem else {"status": "success"}),
+        }
 
     def _pause(self, txn: Txn, job: Job, step: ImportPauses) -> Fields:
         self._abandon(txn, job)

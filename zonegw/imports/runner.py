@@ -1,8 +1,9 @@
 """Runs the imports that this gateway holds. They go on while leaders change.
 
 A job starts from complete and inspected data: staged ones, which `web-download` fetches first, or those that the image
-has. Staged data may be unpacked and converted (`preparation`). It writes them to one store after the other. The image
-gets all locations at the end if every store must succeed, else after each store.
+has. Staged data may be unpacked and converted (`preparation`). The job verifies their signature, if any, and writes
+them to one store after the other. The image gets all locations at the end if every store must succeed, else after each
+store.
 """
 
 import asyncio
@@ -44,6 +45,7 @@ from zonegw.imports.meter import Meter
 from zonegw.imports.preparation import Preparation
 from zonegw.imports.web_download import WebDownload
 from zonegw.imports.workspace import ImportEnvironment
+from zonegw.key_manager.signatures import Verifier
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
@@ -190,9 +192,13 @@ class Import:
             self._check_wanted()
 
     async def _carry_out(self) -> None:
+        check = self.job.signature_check
+        verifier = Verifier(self.job.uuid, check) if check else None
         if self.job.uri is not None and not (self._progress.staged or self._image["locations"]):
             await self._download(self.job.uri)
         await self._prepare()
+        if verifier and self.job.stores:
+            await self._verify(verifier)
         problem: GatewayError | None = None
         for store in list(self.job.stores):
             try:
@@ -257,6 +263,12 @@ class Import:
         prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
         await self._report(steps.ImportInspected(self._turn(), prepared.formats, prepared.virtual_size))
         self._changed = prepared.changed
+
+    async def _verify(self, verifier: Verifier) -> None:
+        """Verify the data as they will be stored, because Nova and Cinder get those. Raises BadRequest."""
+        self._meter.begin("verifying the signature")
+        async with aclosing(await self._source(self._image)) as body:
+            await verifier.verify_all(self._while_wanted(body))
 
     async def _place(self, store: str) -> None:
         """Write the data to one store."""

@@ -162,6 +162,7 @@ class GlanceHandlers:
             }
             for project, one in image["members"].items() if image["visibility"] == "shared"
         ]  # fmt: skip
+        image = self._config.certificate_ids.shown(image)
         here = self._reader.in_this_zone(image)
         urls = [self._own.url(at["store"], at["key"]) or "" for at in here if namesake(at["key"]) == uuid]
         return known | {

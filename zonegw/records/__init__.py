@@ -7,5 +7,6 @@ that is `NotRequired` is absent in some rows, for example in those that an earli
 from zonegw.records.changefeed import *
 from zonegw.records.data import *
 from zonegw.records.images import *
+from zonegw.records.secrets import *
 from zonegw.records.tokens import *
 from zonegw.records.writes import *

@@ -396,6 +396,16 @@ class Uplink:
             except (errors.ImageNotFound, errors.ImageDeleted):
                 return None
 
+    async def holders_of_deleted(self, image: ImageReference) -> list[str] | None:
+        """Return the zones that have yet to remove a deleted image's data; None if the registry has not deleted it."""
+        with _translated(), suppress(errors.ImageNotFound):
+            try:
+                await self._client.get_image(image["uuid"])
+            except errors.ImageDeleted as error:
+                if image["number"] in (None, error.details["number"]):
+                    return list(error.details["holders"])
+        return None
+
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
         """The images that have data under these keys, by key."""
         with _translated():

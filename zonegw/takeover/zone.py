@@ -127,6 +127,7 @@ class Zone:
     ) -> None:  # fmt: skip
         self._places = places
         self._zone, self._projects = config.zone, config.projects
+        self._certificate_ids = config.certificate_ids
         self._store, self._catalogue, self._own, self._garbage, self._uplink = store, catalogue, own, garbage, uplink
 
     # Import.
@@ -184,7 +185,8 @@ class Zone:
     def _inward(self, given: Document) -> Document:
         inward = self._projects.inward
         members = {inward(project): member for project, member in given["members"].items()}
-        return given | {"owner": inward(given["owner"]), "members": members, "locations": []}
+        properties = self._certificate_ids.taken(given["properties"])
+        return given | {"owner": inward(given["owner"]), "properties": properties, "members": members, "locations": []}
 
     async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
         """The item for the registry, and what is known of its result."""

@@ -123,7 +123,7 @@ def test_the_keys_that_a_written_file_has_in_comments_can_be_used_as_they_are() 
     opened = tomllib.loads(re.sub(r"(?m)^# (\[[\w.]+\]|\w+ = .+)$", r"\1", text))
     # These mean something by being there.
     del opened["auth"]["keystone"], opened["group"], opened["cache"]["prefetch"], opened["policy"], opened["tls"]
-    del opened["notifications"]
+    del opened["notifications"], opened["key_manager"]
     assert len(opened["cors"]) == len(keys_of(CorsRules))
     with_defaults, without = (read(Config, table, Path()) for table in (opened, values))
     assert dataclasses.replace(with_defaults, policy=without.policy, protections=without.protections) == without

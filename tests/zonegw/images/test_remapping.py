@@ -11,7 +11,7 @@ from raftreg.client import Client
 from raftreg.service import mistakes
 from tests.harness.gateway import Zone, running, settings, until
 from tests.harness.group import group
-from zonegw.images import remapping
+from zonegw.images import remapping, scan
 
 MAP = '[auth.projects]\ndemo = "D"\n[quotas.projects.demo]\nimage_count_total = 70'
 LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
@@ -21,7 +21,7 @@ LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4
 def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remapping, "LOOK_S", 0.05)
     monkeypatch.setattr(remapping, "_RETRY_S", 0.05)
-    monkeypatch.setattr(remapping, "_IMAGES_AT_ONCE", 2)
+    monkeypatch.setattr(scan, "_IMAGES_AT_ONCE", 2)
 
 
 @pytest.fixture

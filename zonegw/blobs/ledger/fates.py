@@ -5,6 +5,8 @@ from uuid import UUID
 from zonegw.database.store import Txn, u64
 from zonegw.records import UnseenRow
 
+_UNDELETED = b"undeleted_as."
+
 
 def note_unseen(txn: Txn, row: UnseenRow) -> None:
     """A resync did not find the image. Its data stay until the registry reports it as deleted."""
@@ -21,5 +23,18 @@ def owe_confirmation(txn: Txn, number: int, revocable: str | None = None) -> Non
     txn.put("confirmations", u64(number), UUID(revocable).bytes if revocable else b"")
 
 
+def note_undeleted(txn: Txn, number: int, uuid: str) -> None:
+    """Hold back the confirmation for a deleted image until the registry has the image `uuid` that was made of it."""
+    txn.put_row("meta", _UNDELETED + u64(number), uuid)
+
+
+def undeleted_as(txn: Txn, row_key: bytes) -> str | None:
+    """Return the UUID of the image for which a row of `confirmations` waits."""
+    uuid: str | None = txn.row("meta", _UNDELETED + row_key)
+    return uuid
+
+
 def confirmed(txn: Txn, row_key: bytes) -> None:
     txn.delete("confirmations", row_key)
+    if undeleted_as(txn, row_key):
+        txn.delete("meta", _UNDELETED + row_key)

@@ -19,10 +19,10 @@ _PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata", 
 _REASONS = {
     r"DEFAULT\.bind_": "Glance keeps its address until the cut-over; choose the gateway's with --listen",
     r".*\.(enable_proxy_headers_parsing|secure_proxy_ssl_header)": "list your balancers in images.trusted_proxies",
-    r".*insecure$": "certificates are always verified; name a private authority as ca_file",
+    r".*(insecure|verify_ssl)$": "certificates are always verified; name a private authority as ca_file",
     r"DEFAULT\.hashing_algorithm": "imported images keep their hashes, and new ones get sha512",
     r"DEFAULT\.(debug|log|use_(syslog|stderr|journal|json)|default_log)": "a gateway logs to standard error; see [log]",
-    r"(barbican|key_manager)": "a gateway neither verifies signatures nor deletes keys",
+    r"(barbican\w*|key_manager)\.": "a gateway uses Barbican with its clients' tokens, and needs only its address",
     r"oslo_policy\.policy_default_rule": "a gateway refuses a policy that refers to an undefined rule",
     r"(database|os_glance_\w+|oslo_concurrency|task|taskflow_executor|wsgi)\.|.*\.memcache"
     r"|.*(chunk_size|thin_provisioning|large_object_size|www_authenticate_uri|auth_uri|ha_queues|delay_auth_decision)$"
@@ -38,6 +38,7 @@ def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     access.keystone(options, carried, with_account=with_keystone)
     for part in (access.policy, access.schema, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
         part(options, carried)
+    _key_manager(options, carried, has_keystone=not with_keystone or "auth" in carried.values)
     access.fixed(options, carried)
     carried.to_do += [f"check this: {text}" for text in dict.fromkeys(options.files.guesses)]
     carried.to_do += [f"if Glance is started with {one}, add it with --from-glance" for one in options.files.unread()]
@@ -151,6 +152,23 @@ def _plugins(options: Options, carried: Carried) -> None:
         section = options.section("inject_metadata_properties")
         inject = {name.strip("'\""): value.strip("'\"") for name, value in section.pairs("inject").items()}
         carried.set("import", inject=inject or None, inject_ignore_roles=section.items("ignore_user_roles"))
+
+
+def _key_manager(options: Options, carried: Carried, *, has_keystone: bool) -> None:
+    manager = options.section("key_manager")
+    barbican = options.section("barbican")
+    backend = manager.text("backend") or manager.text("api_class")
+    if backend is None and not any(option.section in ("barbican", "key_manager") for option in options.assignments):
+        return
+    if "barbican" not in (backend or "barbican").lower() or not has_keystone:
+        carried.problem(manager, "backend", "signatures go unchecked and keys stay: use Barbican with Keystone")
+        return
+    url = barbican.text("barbican_endpoint")
+    carried.set("key_manager", url=url, ca_file=carried.copy("barbican-ca.pem", barbican, "verify_ssl_path"))
+    if url is None:
+        interface = barbican.text("barbican_endpoint_type") or "public"
+        carried.set("key_manager", interface=interface, region=barbican.text("barbican_region_name"))
+        carried.to_do.append("remove [key_manager] if Keystone's service catalogue has no Barbican")
 
 
 def _notifications(options: Options, carried: Carried) -> None:

@@ -1,0 +1,44 @@
+"""Certificate IDs of a zone with a Barbican of its own.
+
+Each Barbican gives the same certificate another ID. The Images API translates what clients send and get, so that Nova
+and Cinder find an image's certificate in their own zone.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from zonegw.access.id_map import IdMap
+from zonegw.records import CERTIFICATE_PROPERTY, Image
+
+_IN_UPDATE = f"properties.{CERTIFICATE_PROPERTY}"
+# The list filters of the Images API v2 and v1.
+_FILTERS = (CERTIFICATE_PROPERTY, f"property-{CERTIFICATE_PROPERTY}")
+
+
+class CertificateMap(IdMap):
+    """Translates the property that names an image's signing certificate."""
+
+    def shown(self, image: Image) -> Image:
+        """Return the image with the local ID. It is the same object if that changes nothing."""
+        if self._outward and (local := self._outward.get(image["properties"].get(CERTIFICATE_PROPERTY))):
+            return image | {"properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
+        return image
+
+    def taken(self, properties: dict[str, Any]) -> dict[str, Any]:
+        """Return the unchecked properties of a new image with the catalogue's ID."""
+        if not isinstance(sent := properties.get(CERTIFICATE_PROPERTY), str):
+            return properties
+        return properties | {CERTIFICATE_PROPERTY: self.inward(sent)}
+
+    def taken_update(self, values: dict[str, Any], image: Image) -> dict[str, Any]:
+        """Return the unchecked values that an update of `image` sets, with the catalogue's ID.
+
+        A client that writes back what it has read leaves the stored ID as it is, even if the map is wrong."""
+        if not isinstance(sent := values.get(_IN_UPDATE), str):
+            return values
+        stored = image["properties"].get(CERTIFICATE_PROPERTY)
+        return values | {_IN_UPDATE: stored if sent == self.outward(stored) else self.inward(sent)}
+
+    def query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+        """Return the parameters of a list with the catalogue's ID."""
+        return [(name, self.inward(value) if name in _FILTERS else value) for name, value in pairs]

@@ -1,0 +1,48 @@
+"""[key_manager] of zonegw.toml: the zone's Barbican, and the IDs that it has for other zones' certificates."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Literal
+from uuid import UUID
+
+from raftreg.service.printing import printable
+from raftreg.service.settings import Amount, ConfigError, ExistingFile, Text, require
+from raftreg.service.typed_values import keystone_form
+from zonegw.config.stores import Url
+
+
+@dataclass(frozen=True, slots=True)
+class KeyManagerConfig:
+    """The Barbican that this zone's Nova and Cinder use."""
+
+    url: Url | None = None
+    """URL of Barbican; default: the `key-manager` endpoint in Keystone's service catalogue."""
+    region: Text | None = None
+    """Region of that endpoint. It is required if the service catalogue has a Barbican in several regions."""
+    interface: Literal["public", "internal", "admin"] = "public"
+    """Interface of that endpoint."""
+    ca_file: ExistingFile | None = None
+    """Certificate authority of a private Barbican."""
+    wait_max_s: Amount = 10
+    """How long a request waits for Barbican."""
+    certificates: dict[str, str] = field(default_factory=dict)
+    """Maps the ID of a signing certificate in this zone's Barbican to the ID that images in the catalogue name."""
+
+    def __post_init__(self) -> None:
+        pairs = [(_secret_id(local, local), _secret_id(local, shared)) for local, shared in self.certificates.items()]
+        counts = Counter(secret_id for pair in pairs for secret_id in set(pair))
+        twice = ", ".join(secret_id for secret_id, count in counts.items() if count > 1)
+        require((not twice, f"key_manager.certificates names {twice} twice: each ID can be in one line only"))
+        object.__setattr__(self, "certificates", dict(pairs))
+
+
+def _secret_id(line: str, typed: str) -> str:
+    """Return a UUID as Barbican writes it. Raises ConfigError, which names the `line` of the map."""
+    if (digits := keystone_form(typed)) is None:
+        raise ConfigError(
+            f"key_manager.certificates.{printable(line)}: {typed!r} is not a UUID; write the last part of the "
+            "certificate's `Secret href`, which `openstack secret list` prints"
+        )
+    return str(UUID(digits))

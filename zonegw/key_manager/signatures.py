@@ -1,0 +1,119 @@
+"""Verifies the signatures of image data with cursive, the library that Glance, Nova and Cinder use.
+
+The first sentence of each refusal is Glance's. cursive is optional, and is imported only if a key manager is set.
+"""
+
+import asyncio
+import importlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
+
+from zonegw.access.certificate_map import CertificateMap
+from zonegw.errors import BadRequest, ConfigError
+from zonegw.key_manager.barbican import Barbican, ClientTokens, SecretNotFound, SecretRefused
+from zonegw.records import Signature, SignatureCheck
+
+
+def load_cursive() -> None:
+    """Import cursive, which would otherwise block the first signed upload. Raises ConfigError if it is missing."""
+    try:
+        importlib.import_module("cursive.signature_utils")
+    except ImportError as error:
+        raise ConfigError(
+            f'[key_manager] needs the library cursive ({error}): install "raftreg[signatures]" with pip'
+        ) from None
+
+
+class Certificates:
+    """Reads signing certificates from the zone's key manager. Without a key manager, `is_enabled` is false."""
+
+    def __init__(self, barbican: Barbican | None, ids: CertificateMap) -> None:
+        self._barbican = barbican
+        self._ids = ids
+        self.is_enabled = barbican is not None
+
+    async def check_for(self, signature: Signature, tokens: ClientTokens | None) -> SignatureCheck:
+        """Read a signature's certificate with the client's rights. Raises Unavailable; other failures become the
+        `refusal` of the result."""
+        secret_id = self._ids.outward(signature["certificate"])
+        try:
+            public_key = await self._public_key(secret_id, tokens)
+            return SignatureCheck(signature=signature, public_key=public_key, refusal=None)
+        except SecretNotFound:
+            refusal = (
+                f"Certificate not found with ID: {secret_id}. Store it in this zone's Barbican; if the ID is from "
+                "another zone, ask an operator to map it"
+            )
+        except SecretRefused as error:
+            refusal = f"Unable to retrieve certificate with ID: {secret_id:.80}. The cause: {error}"
+        return SignatureCheck(signature=signature, public_key=None, refusal=refusal)
+
+    async def _public_key(self, secret_id: str, tokens: ClientTokens | None) -> str:
+        assert self._barbican is not None
+        if tokens is None:
+            raise SecretRefused("Barbican needs a Keystone token, and the request has none")
+        payload = await self._barbican.read_certificate(secret_id, tokens)
+        try:
+            public_key = x509.load_pem_x509_certificate(payload).public_key()
+        except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+            raise SecretRefused("it must be an X.509 certificate in PEM format") from None
+        return public_key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+
+class Verifier:
+    """Verifies one stream of data for the image `uuid`. The constructor raises BadRequest if no data could pass."""
+
+    def __init__(self, uuid: str, check: SignatureCheck) -> None:
+        from cursive.exception import SignatureVerificationError
+
+        self._prefix = f"Signature verification failed for image {uuid}"
+        try:
+            self._verifier = _cursive_verifier(check)
+        except SignatureVerificationError as error:
+            raise BadRequest(f"{self._prefix}: {error}") from None
+
+    async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """Yield the pieces of `body`, and hash them for `verify`."""
+        async for piece in body:
+            await asyncio.to_thread(self._verifier.update, piece)
+            yield piece
+
+    async def verify(self) -> None:
+        """Raise BadRequest unless the hashed data match the signature."""
+        try:
+            await asyncio.to_thread(self._verifier.verify)
+        except (InvalidSignature, ValueError):  # the latter if the key is too short for the hash
+            raise BadRequest(
+                f"{self._prefix}: Signature verification failed. Check that img_signature was made of the data as "
+                "they are stored, and with the certificate's key"
+            ) from None
+
+    async def verify_all(self, data: AsyncIterator[bytes]) -> None:
+        """Read `data`, and raise BadRequest unless they match the signature."""
+        async for _ in self.of(data):
+            pass
+        await self.verify()
+
+
+def _cursive_verifier(check: SignatureCheck) -> Any:
+    """Build cursive's verifier from a key that was read before. Raises SignatureVerificationError.
+
+    cursive's own `get_verifier` would contact Barbican."""
+    from cursive import signature_utils
+    from cursive.exception import SignatureVerificationError
+
+    signature = check["signature"]
+    if not signature["value"].isascii() or not (decoded := signature_utils.get_signature(signature["value"])):
+        raise SignatureVerificationError(reason="img_signature must be a signature in base64")
+    hash_method = signature_utils.get_hash_method(signature["hash_method"])
+    key_type = signature_utils.SignatureKeyType.lookup(signature["key_type"])
+    if check["public_key"] is None:
+        raise SignatureVerificationError(reason=check["refusal"])
+    public_key = load_pem_public_key(check["public_key"].encode())
+    if not isinstance(public_key, key_type.public_key_type):
+        raise SignatureVerificationError(reason=f"Invalid public key type for signature key type: {key_type.name}")
+    return key_type.create_verifier(decoded, hash_method, public_key)

@@ -1,0 +1,32 @@
+"""The parts that use the zone's key manager, and whether the zone has one."""
+
+from typing import Any
+
+from zonegw.blobs.ledger.trash import Trash
+from zonegw.database.subsystem import Database
+from zonegw.images.images import Images
+from zonegw.key_manager.barbican import Barbican
+from zonegw.key_manager.encryption_keys import EncryptionKeys
+from zonegw.key_manager.signatures import Certificates
+from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.sync.subsystem import Sync
+
+
+class KeyManager(Subsystem):
+    def __init__(self, db: Database, sync: Sync, images: Images, trash: Trash, barbican: Barbican | None) -> None:
+        self._db = db
+        self._barbican = barbican
+        self.certificates = Certificates(barbican, images.certificate_ids)
+        self.encryption_keys = EncryptionKeys(images, trash, sync, barbican)
+
+    def tasks(self) -> Tasks:
+        if self._barbican is None:
+            return {}
+        at_leader = self._db.at_leader({"deletion of keys": self.encryption_keys.run})
+        return {"probe of Barbican": self._barbican.watch, **at_leader}
+
+    def document(self) -> dict[str, Any]:
+        return {"verifies_signatures": self.certificates.is_enabled}
+
+    def problems(self) -> Problems:
+        return {"key manager": self._barbican.problem if self._barbican else None}

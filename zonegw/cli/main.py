@@ -213,7 +213,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
         "images lacking data": str(document.get("images_lacking_data", "unknown")),
         **_public_images(document),
-        "signatures": "verified" if document.get("verifies_signatures") else "not verified: no [key_manager] is set",
+        "signatures": _signatures(document),
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
@@ -223,6 +223,12 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     for name, value in rows.items():
         table.add_row(name, value)
     return table
+
+
+def _signatures(document: dict[str, Any]) -> str:
+    if document.get("verifies_signatures"):
+        return "verified at upload and import"
+    return "not verified: no [key_manager] is set"
 
 
 def _link_rows(document: dict[str, Any]) -> dict[str, str]:

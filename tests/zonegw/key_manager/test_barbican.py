@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import gzip
+import json
 import random
 import signal
 from urllib.error import HTTPError
@@ -21,6 +22,7 @@ from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, running, seed_b
 from tests.harness.group import group
 from tests.harness.signing import Signer
 from tests.harness.web_source import web_source
+from tests.zonegw.stores.both_sides import command
 from zonegw.key_manager import barbican as barbican_client
 from zonegw.key_manager import encryption_keys
 from zonegw.records import CERTIFICATE_PROPERTY, KEY_PROPERTY
@@ -248,6 +250,18 @@ async def test_v1_verifies_a_signature_that_comes_with_the_data(site, tmp_path):
         for method, path, success in (("PUT", "/v1/images/1", 200), ("POST", "/v1/images", 201)):
             assert await zone.status(method, path, headers=headers, data=TAMPERED) == 400
             assert await zone.status(method, path, headers=headers, data=DATA) == success
+
+
+@pytest.mark.release
+async def test_a_task_that_a_follower_forwards_is_verified(site, tmp_path):
+    async with web_source(DATA) as source, group(tmp_path, **site.options(source.allowed())) as peers:
+        follower = site.log_in(peers["b"])
+        for data, result in ((DATA, "success"), (TAMPERED, "failure")):
+            source.blob = data
+            properties = {"id": str(uuid4()), **FORMATS, **site.signed}
+            task = {"type": "import", "input": {"import_from": source.url("/image"), "image_properties": properties}}
+            assert await follower.status("POST", "/v2/tasks", json=task) == 201
+            assert (await finished_task(follower, {"self": f"/v2/images/{properties['id']}"}))["status"] == result
 
 
 async def test_the_signature_of_an_unpacked_import_must_match_the_result(site, tmp_path):
@@ -511,3 +525,26 @@ async def test_a_key_outlasts_a_delete_that_the_registry_has_not_accepted(
         await (attempted(zone) if is_protected else logged(caplog, image, "is deleted"))
     assert site.has_key(image) == is_protected
     assert ("stays: this gateway has stopped" in caplog.text) == is_protected
+
+
+@pytest.mark.release
+@pytest.mark.needs("glance")
+async def test_a_takeover_maps_certificates_and_leaves_glance_its_keys(site, tmp_path, cluster, caplog, monkeypatch):
+    local = str(uuid4())
+    shared = str(uuid4())
+    owner = site.keystone.log_in("alice", PASSWORD, "demo")[1]["project"]["id"]
+    with glance(tmp_path) as server:
+        uuid = server.add(b"disk", owner=owner, **{CERTIFICATE_PROPERTY: local}, **site.encrypted())
+        (tmp_path / "clouds.yaml").write_text(json.dumps({"clouds": {"old": server.cloud()}}))
+        monkeypatch.setenv("OS_CLIENT_CONFIG_FILE", str(tmp_path / "clouds.yaml"))
+        stores = to_toml({"stores": [{"name": "local", "type": "filesystem", "directory": str(server.files)}]})
+        async with site.gateway(tmp_path / "fra", stores, {"certificates": {local: shared}}, registry=cluster) as zone:
+            for verb in ("import", "verify"):
+                arguments = verb, "--os-cloud", "old", "--endpoint", server.url
+                status, report = await asyncio.to_thread(command, tmp_path / "fra", *arguments)
+                assert status == 0, report
+            image = await zone.get(f"/v2/images/{uuid}")
+            assert image[CERTIFICATE_PROPERTY] == local
+            assert zone.known(image)["properties"][CERTIFICATE_PROPERTY] == shared
+            await delete(zone, image)
+            await logged(caplog, image, "stays: Glance may still have the image")

@@ -203,7 +203,8 @@ async def test_the_image_shows_that_it_is_being_imported(tmp_path: Path) -> None
         assert await stage(zone, image, b"x") == 409
         assert await zone.status("PUT", f"{image['self']}/file", data=b"x", headers=OCTETS) == 409
         patch = {"op": "add", "path": "/os_glance_failed_import", "value": "x"}
-        assert await zone.patch(image, patch) == 403
+        assert await zone.patch(image, patch) == 200  # Horizon writes it back
+        assert (await zone.get(image["self"]))["os_glance_failed_import"] == ""
         source.released.set()
         await until(lambda: job_is_over(zone, image), "the import to end")
         assert (await zone.get(image["self"]))["os_glance_importing_to_stores"] == ""

@@ -379,6 +379,8 @@ class Fuzzer:
     def report_holdings(self) -> Document:
         lacking = {self.random.choice(list(public_images.WHY)): self.numbers[-1:]}
         holdings = {"prefetches": self.maybe(0.5), "held": self.numbers[-3:-1], "lacking": lacking, "replaced": []}
+        if self.maybe(0.3):
+            holdings["verdicts"] = {self.random.choice(list(public_images.VERDICTS)): self.numbers[-1:]}
         return {"op": "report_holdings", "zone": self.random.choice(ZONES), "holdings": holdings}
 
     def begin_epoch(self) -> Document:

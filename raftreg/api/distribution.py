@@ -15,6 +15,7 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Handlers, number_parameter, refuse_unknown
 from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
+from raftreg.protocol.zone_report import write_lag_s
 from raftreg.service.public_images import LEVEL
 from raftreg.state import distribution, holdings, queries
 from raftreg.state.values import IDENTIFIER_CHARS_MAX
@@ -64,7 +65,8 @@ class Distribution(Handlers):
                 try:
                     next(steps)
                 except StopIteration as end:
-                    return context.answer(request, end.value)
+                    publishers = {zone: write_lag_s(*context.leases.heard(zone)) for zone in end.value["publishers"]}
+                    return context.answer(request, end.value | {"publishers": publishers})
                 await asyncio.sleep(time.thread_time() - began_s)
         raise ConnectionResetError("the client has gone")
 

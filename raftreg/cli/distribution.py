@@ -8,12 +8,15 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 
+import msgspec
+
 from raftreg import errors
 from raftreg.cli.connection import AT_RISK, DONE, FAILED, Commands, add_command, ask, duration_s, print_json, rows_table
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
+from raftreg.protocol.zone_report import ZoneReport, write_lag_s
 from raftreg.service.printing import print_table
-from raftreg.service.public_images import IMAGES_MAX, LEVEL
+from raftreg.service.public_images import IMAGES_MAX, LEVEL, VERDICTS
 from raftreg.service.typed_values import counted, duration_in_words
 from raftreg.state.commands import ZONES_MAX
 from raftreg.state.distribution import LASTING, REASONS
@@ -28,6 +31,7 @@ _REMEDIES: Mapping[LackReason, str] = {
     "too_large": "raise that limit there, or choose other zones with --zone",
     "no_space": "free some space there",
     "failed": "see `zonegw status` there",
+    "withdrawn": "deactivate the image, or run `zonegw data withdraw --undo` there",
 }
 _DESCRIPTION = f"""\
 Show which zones have the data of each base image, and why the others lack them.
@@ -36,9 +40,11 @@ A base image is public, active and not hidden. Only the zones that list it
 are checked. A zone that has its data can boot it during a partition.
 
 --wait also waits for an image that has not reached the registry, or has no data
-yet. It exits early if all remaining zones need an operator's action. In
-scripts, name a new build by its UUID: until it has reached the registry, its
-name means the previous build.
+yet. It exits early if all remaining zones need an operator's action.
+
+A name is not complete while a new build waits to take it, as "NAME (20260201)"
+does. With a name, --wait also waits until the image's home zone has sent its
+pending writes, which may move the name. A UUID always means that exact build.
 
 It needs feature level {LEVEL} (`raftreg level raise`).
 """
@@ -87,20 +93,23 @@ async def _read(client: Client, arguments: argparse.Namespace) -> DistributionRe
 
 
 async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionReport:
-    deadline, changed_at = time.monotonic() + arguments.wait, time.monotonic()
+    started_at = changed_at = time.monotonic()
+    # Even the shortest wait for a name needs a heartbeat of its publisher.
+    deadline = started_at + max(arguments.wait, SETTLE_S if arguments.images else 0)
     previous, noted = None, set[str]()
     with bar("waiting for the zones") as progress:
         while True:
             began = time.monotonic()
             try:
                 report = await _read(client, arguments)
+                await _require_publishers(client, report, waited_s=began - started_at)
             except (errors.Unavailable, errors.Unreachable, errors.TooManyRequests) as error:
                 if time.monotonic() >= deadline:
                     raise
                 notes = {error.message}
             else:
-                if report != previous:
-                    previous, changed_at = report, time.monotonic()
+                if (findings := (report["images"], report["absent"])) != previous:
+                    previous, changed_at = findings, time.monotonic()
                 if _is_final(report) and began >= min(changed_at + SETTLE_S, deadline):
                     return report
                 if began >= deadline:
@@ -113,6 +122,22 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
                 print(f"waiting: {note}", file=sys.stderr)
             noted |= notes
             await asyncio.sleep(max(POLL_S, time.monotonic() - began))
+
+
+async def _require_publishers(client: Client, report: DistributionReport, waited_s: float) -> None:
+    """Make the report incomplete if a rename from before the wait may still be pending in a publishing zone."""
+    lags = report.get("publishers", {})
+    if None in lags.values():
+        # Only the leader has the heartbeats. The overview of any other peer has them for the first zones.
+        activity = (await client.request("GET", "overview"))["activity"]
+        for row in activity["zones"] if activity else ():
+            if row["zone"] in lags and row["report"]:
+                lags[row["zone"]] = write_lag_s(row["silent_s"], msgspec.convert(row["report"], ZoneReport))
+    for zone, lag_s in lags.items():
+        if lag_s is None or lag_s > waited_s:
+            message = f"zone {zone} has yet to confirm that it has no pending write that moves the name"
+            report["absent"].append({"state": "uploading", "message": message})
+            report["complete"] = False
 
 
 def _is_final(report: DistributionReport) -> bool:
@@ -132,7 +157,10 @@ def _print(report: DistributionReport) -> None:
             for reason, zones in image["lacking"].items():
                 remedy = f"; {_REMEDIES[reason]}" if reason in _REMEDIES else ""
                 print(f"  {_listed(zones)}: {REASONS[reason]}{remedy}")
-            if image["predecessor"]["count"]:
+            verdicts = image.get("verdicts", {})
+            for verdict, zones in verdicts.items():
+                print(f"  In {_listed(zones)}, its predecessor {VERDICTS[verdict]}.")
+            if image["predecessor"]["count"] and not verdicts:
                 print(f"  Its predecessor stands in for it in {_listed(image['predecessor'])}.")
     if summary := "\n".join(_summary(report)):
         print(f"\n{summary}" if images else summary)

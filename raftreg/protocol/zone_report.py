@@ -50,6 +50,7 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     link_sent_bytes_per_s: _Rate | None = None
     link_received_bytes_per_s: _Rate | None = None
     drain_estimate_s: _Seconds | None = None
+    queue_oldest_s: _Seconds | None = None
 
 
 def from_query(query: Mapping[str, str]) -> ZoneReport | None:
@@ -60,3 +61,10 @@ def from_query(query: Mapping[str, str]) -> ZoneReport | None:
         return msgspec.convert(dict(query), ZoneReport, strict=False)
     except (msgspec.ValidationError, UnicodeError) as error:
         raise errors.BadRequest(f"the report in the query is invalid: {error}") from None
+
+
+def write_lag_s(silent_s: float | None, report: ZoneReport | None) -> float | None:
+    """Return the greatest age that a zone's pending writes may have, `silent_s` after its report; None if unknown."""
+    if silent_s is None or report is None or (report.queue_depth and report.queue_oldest_s is None):
+        return None
+    return silent_s + (report.queue_oldest_s or 0)

@@ -5,12 +5,20 @@ The functions are generators of short steps, between which the state may change.
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from raftreg.service.public_images import IMAGES_MAX, is_base_image
+from raftreg.service.public_images import (
+    BEFORE_DATA,
+    DATE_SUFFIX,
+    IMAGES_MAX,
+    UPLOAD_MAX_S,
+    architecture,
+    is_base_image,
+)
 from raftreg.state import queries, values
 from raftreg.state.image_rows import read_image
 from raftreg.state.listing import list_images
@@ -18,9 +26,9 @@ from raftreg.state.schema import AbsentImage, Image
 from raftreg.state.tables import View
 
 _STEP_IMAGES = 25
-_BEFORE_DATA = ("queued", "saving", "uploading", "importing")
-_UPLOAD_MAX_US = 24 * 3600 * 1_000_000
-"""An image that has waited longer for its data counts as abandoned, unless nothing else is asked for."""
+_UPLOAD_MAX_US = UPLOAD_MAX_S * 1_000_000
+# As in "Debian 12 (12.5)".
+_VERSION_SUFFIX = re.compile(r" \([0-9][0-9._-]*\)\Z")
 _UPLOADS_MAX = 20
 
 
@@ -32,17 +40,25 @@ class BaseImage(NamedTuple):
     name: str | None
     listed_in: list[str] | None
     copies: dict[str | None, bool]
+    owner: str | None
+    architecture: frozenset[str]
+    home_zone: str | None
+    created_at: int
 
 
 @dataclass
 class Selection:
-    """Base images by number. The `required` ones were asked for, so a newer build is no substitute."""
+    """Base images by number. The `required` ones were asked for, so a newer build is no substitute.
+
+    `publishers` are the home zones of the images that were asked for by name.
+    """
 
     images: dict[int, BaseImage] = field(default_factory=dict)
     required: set[int] = field(default_factory=set)
     equal_names: set[int] = field(default_factory=set)
     absent: list[AbsentImage] = field(default_factory=list)
     left_out: int = 0
+    publishers: set[str] = field(default_factory=set)
 
     def add(self, images: Iterable[BaseImage]) -> None:
         for image in images:
@@ -67,7 +83,12 @@ def select(
             found.images = {image["number"]: _essentials(image)} if is_listed else {}
             found.absent, found.left_out = [], 0
         if found.images:
-            selection.required.add(next(iter(found.images)))
+            newest = {base.architecture: base for base in reversed(found.images.values())}
+            for base in newest.values():
+                selection.required.add(base.number)
+                if image is None:
+                    selection.publishers.update(filter(None, [base.home_zone]))
+                    found.absent += yield from _replacements(view, now_us, zones, base)
             found.absent += [
                 {"state": "ineligible", "message": f"zone {zone} does not list image {term!r}"}
                 for zone in zones
@@ -86,22 +107,60 @@ def _public(
     view: Callable[[], View], now_us: int, zones: Sequence[str], **filters: str
 ) -> Generator[None, None, Selection]:
     found = Selection()
-    marker: Image | None = None
-    while True:
-        images, following = list_images(
-            view(), descending=True, marker=marker, limit=_STEP_IMAGES, visibility="public", **filters
-        )
-        marker = None if following is None else read_image(view(), following)  # it may be gone by the next step
-        images = [image for image in images if not image["os_hidden"] and _is_listed(view(), image, zones)]
+    for images in _pages(view, zones, **filters):
         found.add(map(_essentials, filter(is_base_image, images)))
         for image in images:
-            is_uploading = image["status"] in _BEFORE_DATA and now_us - image["updated_at"] < _UPLOAD_MAX_US
+            is_uploading = image["status"] in BEFORE_DATA and now_us - image["updated_at"] < _UPLOAD_MAX_US
             if is_uploading and len(found.absent) < _UPLOADS_MAX:
                 found.absent.append(_absent(image["uuid"], image))
         yield
+    found.equal_names = _with_equal_names(found.images.values())
+    return found
+
+
+def _pages(view: Callable[[], View], zones: Sequence[str], **filters: str | int) -> Iterator[list[Image]]:
+    """Yield pages of the public images that are not hidden and that any of the `zones` lists, the newest first."""
+    marker: Image | None = None
+    while True:
+        images, following = list_images(
+            view(),
+            sort="created_at",
+            descending=True,
+            marker=marker,
+            limit=_STEP_IMAGES,
+            visibility="public",
+            **filters,
+        )
+        marker = None if following is None else read_image(view(), following)  # it may be gone by the next step
+        yield [image for image in images if not image["os_hidden"] and _is_listed(view(), image, zones)]
         if marker is None:
-            found.equal_names = _with_equal_names(found.images.values())
-            return found
+            return
+
+
+def _replacements(
+    view: Callable[[], View], now_us: int, zones: Sequence[str], base: BaseImage
+) -> Generator[None, None, list[AbsentImage]]:
+    """Return a notice if a newer build waits to take the base image's name."""
+    for images in _pages(view, zones, created_at_min=max(base.created_at, now_us - _UPLOAD_MAX_US)):
+        for image in images:
+            if _awaits_name(image, base):
+                message = (
+                    f"image {base.name!r} ({base.uuid}) is being replaced by {image['name']!r} ({image['uuid']}): "
+                    "swap their names, or name a build by its UUID"
+                )
+                return [{"state": "uploading", "message": message}]
+        yield
+    return []
+
+
+def _awaits_name(image: Image, base: BaseImage) -> bool:
+    """Whether the image was created as the base image's next build: under that name with a date or version."""
+    name = image["name"] or ""
+    # A build that was rolled back has such a name too, but by a rename.
+    if name == base.name or "name" in image["attribute_versions"] or image["status"] not in ("active", *BEFORE_DATA):
+        return False
+    has_suffix = base.name in (DATE_SUFFIX.sub("", name), _VERSION_SUFFIX.sub("", name))
+    return has_suffix and (image["owner"], architecture(image)) == (base.owner, base.architecture)
 
 
 def _is_listed(view: View, image: Image, zones: Sequence[str]) -> bool:
@@ -112,7 +171,17 @@ def _is_listed(view: View, image: Image, zones: Sequence[str]) -> bool:
 
 def _essentials(image: Image) -> BaseImage:
     copies = {at["zone"]: "prefetched" in at for at in image["locations"] if at["status"] == "active"}
-    return BaseImage(image["number"], image["uuid"], image["name"], image.get("listed_in"), copies)
+    return BaseImage(
+        image["number"],
+        image["uuid"],
+        image["name"],
+        image.get("listed_in"),
+        copies,
+        image["owner"],
+        architecture(image),
+        image["home_zone"],
+        image["created_at"],
+    )
 
 
 def _with_equal_names(images: Iterable[BaseImage]) -> set[int]:
@@ -149,7 +218,7 @@ def _absent(term: str, image: Image | None) -> AbsentImage:
     subject = f"image {image['name'] or ''!r} ({image['uuid']})"
     if image["visibility"] != "public" or image["os_hidden"]:
         flaw = f"is {'hidden' if image['os_hidden'] else image['visibility']}; zones hold public, visible images"
-    elif image["status"] in _BEFORE_DATA:
+    elif image["status"] in BEFORE_DATA:
         message = f"{subject} is {image['status']}: it has no data yet; delete it if its upload has failed"
         return {"state": "uploading", "message": message}
     elif image["status"] != "active":

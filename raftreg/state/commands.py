@@ -205,10 +205,19 @@ _doubts = _whole({
     "kept": _list_of(_number, "a number", SERVERS_MAX),
 })  # fmt: skip
 _base_images = _list_of(_number, "a number", public_images.IMAGES_MAX)
-_holdings = _whole({
-    "prefetches": boolean, "held": _base_images, "replaced": _base_images,
-    "lacking": map_of(dict.fromkeys(get_args(public_images.Why), _base_images), noun="reason"),
-})  # fmt: skip
+
+
+def _holdings(*, has_verdicts: bool) -> Check:
+    """Return the check of a zone's holdings, as of `public_images.VERDICTS_LEVEL` or before it."""
+    reasons = [why for why in get_args(public_images.Why) if has_verdicts or why != "withdrawn"]
+    required: dict[str, Check] = {
+        "prefetches": boolean,
+        "held": _base_images,
+        "replaced": _base_images,
+        "lacking": map_of(dict.fromkeys(reasons, _base_images), noun="reason"),
+    }
+    verdicts = map_of(dict.fromkeys(get_args(public_images.Verdict), _base_images), noun="verdict")
+    return map_of(required | {"verdicts": verdicts} if has_verdicts else required, tuple(required))
 
 
 def _verified(value: Any, name: str) -> None:
@@ -412,7 +421,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "set_prefetched": (
         {"zone": identifier, "uuid": uuid, "location": or_null(check_prefetched)}, ("zone", "uuid", "location"),
     ),
-    "report_holdings": ({"zone": identifier, "holdings": _holdings}, ("zone", "holdings")),
+    "report_holdings": ({"zone": identifier, "holdings": _holdings(has_verdicts=False)}, ("zone", "holdings")),
     "begin_epoch": (
         {
             "epoch": integer(2, EPOCH_MAX), "id_floor": or_null(integer(1)),
@@ -461,6 +470,8 @@ def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
     """Return the checks of all commands at a feature level, without the fields of higher levels."""
     known = {}
     of_level = {**rules_at(level, in_session=in_session).fields(), "atomic": {"operations": _operations(level)}}
+    if level >= public_images.VERDICTS_LEVEL:
+        of_level["report_holdings"] = {"holdings": _holdings(has_verdicts=True)}
     for op, (own, required) in _OPS.items():
         if NEWER.get(op, 1) <= level:
             fields = {name: check for name, check in own.items() if NEWER.get(f"{op}.{name}", 1) <= level}
@@ -477,6 +488,10 @@ def level_of(command: Command) -> int:
     for field in command:
         if (since := NEWER.get(f"{op}.{field}", 1)) > level:
             level = since
+    if command["op"] == "report_holdings":
+        holdings = command["holdings"]
+        if "verdicts" in holdings or "withdrawn" in holdings["lacking"]:
+            return public_images.VERDICTS_LEVEL
     return max(level, NEWER.get(op, 1))
 
 

@@ -17,7 +17,7 @@ REASONS: Mapping[LackReason, str] = dict((
     ("zone_unreachable", "the zone is unreachable"),
     ("not_reported", "the zone has not reported on it yet, or runs an older release"),
 ))  # fmt: skip
-LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded")
+LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded", "withdrawn")
 """Waiting doesn't end these."""
 NAMES_SHOWN = 5
 NAMES_MAX = 1_000_000
@@ -88,12 +88,15 @@ class _Tally:
             number: {
                 "uuid": image.uuid, "name": image.name, "zones": 0, "held": _no_zones(), "lacking": {},
                 "predecessor": _no_zones(), "equal_name": number in selection.equal_names, "complete": True,
+                "verdicts": {},
             }
             for number, image in selection.images.items()
         }  # fmt: skip
 
     def add(self, zone: Zone, row: holdings.Row | None, epoch: int) -> None:
         name, replaced = zone["zone"], set(row["replaced"] if row and row["epoch"] == epoch else ())
+        reported = row.get("verdicts", {}) if row and row["epoch"] == epoch else {}
+        verdicts = {number: verdict for verdict, numbers in reported.items() for number in numbers}
         faults = []
         if not zone["live"]:
             self._count(self._unreachable, name)
@@ -103,6 +106,8 @@ class _Tally:
             self._count(image["lacking"].setdefault(reason, _no_zones()) if reason else image["held"], name)
             if reason and number in replaced:
                 self._count(image["predecessor"], name)
+            if reason and number in verdicts:
+                self._count(image["verdicts"].setdefault(verdicts[number], _no_zones()), name)
             if reason and (reason != "superseded" or number in self._selection.required):
                 image["complete"] = False
                 faults.append(reason)
@@ -122,7 +127,7 @@ class _Tally:
             image["complete"] &= image["zones"] > 0
         return {
             "images": images, "absent": absent, "left_out": left_out, "lacking": self._lacking, "owed": self._owed,
-            "unreachable": self._unreachable,
+            "unreachable": self._unreachable, "publishers": dict.fromkeys(sorted(self._selection.publishers)),
             "complete": not absent and not left_out and all(image["complete"] for image in images),
         }  # fmt: skip
 

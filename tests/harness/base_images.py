@@ -6,6 +6,7 @@ import random
 from tests.harness.gateway import until
 from tests.harness.recovery_site import FILES, recovery_site
 from tests.harness.registry import until as until_true
+from zonegw.database.store import unpack
 
 NAME = "Debian 12"
 SIZE = 100_000
@@ -16,6 +17,7 @@ PINS = FILES + '[cache.prefetch]\nvisibility = ["public"]\n'
 class Edge:
     def __init__(self, site):
         self.registry, self.fra, self.ams, self.data = site.registry, site.fra, site.ams, {}
+        self.is_away = False
 
     async def publish(self, name=NAME, size=SIZE, **attributes):
         data = random.Random(len(self.data)).randbytes(size)
@@ -39,7 +41,52 @@ class Edge:
             return zone.role.db.catalogue.position(zone.role.store.committed())
 
         await self.fra.clients.drained()
-        await until(lambda: position(self.ams) >= position(self.fra), "the changes to reach the edge")
+        if not self.is_away:
+            await until(lambda: position(self.ams) >= position(self.fra), "the changes to reach the edge")
+
+    @contextlib.asynccontextmanager
+    async def away(self):
+        """Partition the edge from the registry during the block, and let it catch up afterwards."""
+        await self.ams.uplink.disable()
+        self.is_away = True
+        yield
+        self.is_away = False
+        await self.ams.uplink.enable()
+        await self.caught_up()
+
+    async def caught_up(self):
+        """Wait until the edge has all changes, and has asked the registry about the images that it has missed."""
+
+        def is_settled():
+            rows = (unpack(row) for _, row in self.ams.role.store.committed().scan("unseen"))
+            return all(row["fate"] == "live" and row.get("registered", True) for row in rows)
+
+        await self.synced()
+        self.ams.role.blobs.unseen.ask()
+        await until(is_settled, "the deletion status of missing images")
+
+    async def compact(self):
+        """Drop the registry's changes, so that an edge that has missed any must resync."""
+        async with self.registry.cluster.client() as client:
+            await client.compact(age_s=0)
+
+    async def restore(self, backup):
+        """Restore the registry, and wait until the publisher has sent its lost writes again."""
+        await self.registry.restore(backup)
+        await until(lambda: self.fra.role.status.cursor().startswith(f"{self.registry.epoch}."), "the new epoch")
+        await self.synced()
+
+    async def swap(self, old, **attributes):
+        """Roll out a build in place of `old`, while no data arrive at the edge. Returns the new build."""
+        await self.fra.link.disable()
+        new = await self.publish(f"{NAME} (2)", **attributes)
+        await self.change(old, name=f"{NAME} (1)")
+        await self.change(new, name=NAME)
+        return new
+
+    def verdicts(self):
+        """Return the verdicts of the edge's status, by the predecessor's UUID."""
+        return {row["image"]: row["verdict"] for row in self.ams.role.copies.held.details()["predecessors"]}
 
     def holds(self, image):
         role, read = self.ams.role, self.ams.role.store.committed()

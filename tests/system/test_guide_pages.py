@@ -139,6 +139,28 @@ def test_base_images(tmp_path: Path) -> None:
         assert guide.sh(show, on=AMS) == first
         guide.sh("systemctl stop zonegw", on=AMS)
         assert guide.sh(f"{CURL} http://{FRA}:9292/v2/images/{second}/file", on=FRA).strip() == "second"
+        assert re.search("withdrawn here +Debian", guide.run("base-images.md", "Withdraw an unsafe build"))
+        assert json.loads(guide.sh(f"{CURL} http://{FRA}:9292/v2/images/{second}", on=FRA))["status"] == "deactivated"
+
+
+@pytest.mark.release
+def test_octavia_gets_an_image_with_data_in_a_partitioned_zone(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide)
+        guide.sh(f"export OS_AUTH_TYPE=admin_token OS_TOKEN=$TOKEN OS_ENDPOINT=http://{AMS}:9292/v2", on=AMS)
+        guide.sh("echo copied >amphora.raw", on=AMS)
+        guide.run("regions.md", "Octavia's images")
+        create = "openstack image create --private --disk-format raw --file amphora.raw --tag amphora-ams -f json newer"
+        newer = json.loads(guide.sh(create, on=AMS))
+        images = f"http://{FRA}:9292/v2/images"
+        guide.until(f"{CURL} {images}/{newer['id']} | jq -e '.status == \"active\"'", on=FRA)
+        guide.sh("systemctl stop zonegw", on=AMS)
+        guide.sh("systemctl stop raftreg@a")
+
+        # The query of `get_image_id_by_tag` in octavia/image/drivers/glance_driver.py.
+        query = f"tag=amphora-fra&status=active&owner={newer['owner']}&sort=created_at:desc&limit=2"
+        (chosen,) = json.loads(guide.sh(f"{CURL} '{images}?{query}'", on=FRA))["images"]
+        assert guide.sh(f"{CURL} {images}/{chosen['id']}/file", on=FRA).strip() == "copied"
 
 
 @pytest.mark.release

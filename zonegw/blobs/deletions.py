@@ -16,7 +16,6 @@ from typing import Protocol
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, fates, manifests, owners, trash
-from zonegw.blobs.predecessors import Predecessors
 from zonegw.blobs.retention import GROUNDS, Evidence, Reason
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import prefetched, replicas
@@ -57,13 +56,11 @@ async def each_row(
 class Deletions:
     """`confirmations` by image number."""
 
-    def __init__(
-        self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry, predecessors: Predecessors
-    ) -> None:
+    def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
         self._db, self._store, self._catalogue, self._own = db, db.store, db.catalogue, own
         self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
         self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
-        self._feed, self._wake, self._predecessors = db.feed_state, asyncio.Event(), predecessors
+        self._feed, self._wake = db.feed_state, asyncio.Event()
         registry.on_link_change(lambda _is_up: self.ask())
 
     # In the transaction of a metadata change.
@@ -71,7 +68,6 @@ class Deletions:
     def image_deleted(self, txn: Txn, image: Image, *, by_stranger: bool = False) -> None:
         """Move the image's data of this zone to the trash, or list them as garbage if no delay is configured. A second
         call for the same image changes nothing."""
-        self._predecessors.image_deleted(txn, image)
         here = [location for location in image["locations"] if location["zone"] == self._zone]
         if not here and prefetched.get(txn, image["uuid"]):  # the registry may not know that the copy is gone
             self.confirm(txn, image["number"])

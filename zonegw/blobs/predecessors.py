@@ -1,18 +1,19 @@
 """Predecessors: while this zone waits for the data of a new build, the build that last had its name stands in.
 
-Everything here is derived from the catalogue and `database.former_names`, so each gateway of a group gives the same
-answer, and a deactivation takes effect with its own commit.
+This module collects the evidence, and `zonegw.blobs.stand_in` decides. The evidence comes from the zone's database,
+so each gateway of a group gives the same response, and a deactivation takes effect with its own commit.
 """
 
-import re
 from collections import defaultdict
 from typing import NamedTuple
 
+from raftreg.service.public_images import architecture
 from zonegw.access.identity import Identity
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import owners
+from zonegw.blobs.stand_in import Decision, Former, Rival, decide, predecessor, swap_partner
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import former_names, listing, replicas
+from zonegw.database import former_names, listing, replicas, withdrawals
 from zonegw.database.former_names import FormerName
 from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skipped
@@ -20,22 +21,24 @@ from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
 
+_NEEDED = ("stands_in", "on_demand", "swap", "uploading")
+
 
 class Rollout(NamedTuple):
-    """A name that has moved. `formers` had it, the latest first, each with its image if that may stand in. `holders`
-    have it now; the first is the successor. `predecessor` is the first former whose data are here."""
+    """A name that has moved between builds of one owner and architecture. The `formers` had it, the latest first.
 
-    formers: list[tuple[FormerName, Image | None]]
-    holders: list[Image]
-    predecessor: tuple[FormerName, Image] | None
+    The `decision` is on the `predecessor`. `has_arrived`: the successor has the name, and its data are here.
+    """
+
+    formers: list[Former]
+    predecessor: Former
+    decision: Decision
     has_arrived: bool
 
     @property
-    def is_waiting(self) -> bool:
-        """Whether a successor's data are missing, or the rename that makes one may be on its way."""
-        row, image = self.formers[0]
-        is_just_renamed = row["is_recent"] and "deleted" not in row and image and image["name"] != row["name"]
-        return not self.has_arrived and bool(self.holders or is_just_renamed)
+    def needs_predecessor(self) -> bool:
+        """Whether the predecessor stands in, or is likely to, so that its data must stay."""
+        return self.decision.verdict in _NEEDED
 
 
 class StandIn(NamedTuple):
@@ -43,7 +46,7 @@ class StandIn(NamedTuple):
     not `is_listed` is deleted, and only found by those who have looked up its UUID a moment ago."""
 
     image: Image
-    replaces: list[str]
+    replaces: tuple[str, ...]
     is_listed: bool = True
 
 
@@ -81,46 +84,83 @@ class Predecessors:
         return self.is_stored(txn, image) or self._cache.has(image["locations"])
 
     def rollouts(self, txn: Txn) -> list[Rollout]:
-        by_name, found = defaultdict[tuple[str, str], list[FormerName]](list), []
+        """Return the names that have lately moved, each with the decision on its predecessor."""
+        groups = defaultdict[object, list[Former]](list)
         for row in sorted(former_names.rows(txn), key=lambda row: -row["revision"]):
-            by_name[row["owner"], row["name"]].append(row)
-        for rows in by_name.values():
+            with skipped("a former name"):
+                image = self._last_state(txn, row)
+                groups[row["owner"], row["name"], image and architecture(image)].append(self._former(txn, row, image))
+        found = []
+        for formers in groups.values():
             with skipped("a rollout"):
-                formers, holders = [(row, self._former(txn, row)) for row in rows], self._holders(txn, rows[0])
-                predecessor = next(((row, image) for row, image in formers if image and self.holds(txn, image)), None)
-                found.append(Rollout(formers, holders, predecessor, bool(holders) and self.holds(txn, holders[0])))
+                found.append(self._rollout(txn, formers))
         return found
 
-    def _holders(self, txn: Txn, row: FormerName) -> list[Image]:
-        named = former_names.namesakes(txn, self._catalogue.shared, row["owner"], row["name"])
-        return [image for image in named if not image["os_hidden"]]
+    def _rollout(self, txn: Txn, formers: list[Former]) -> Rollout:
+        row = formers[0].row
+        decision = decide(formers, self._rivals(txn, row["name"], with_suffix=False), self._own.zone)
+        # A name can have hundreds of dated builds, so they are read only if a swap is possible.
+        if decision.verdict == "no_successor" and row["is_recent"]:
+            decision = decide(formers, self._rivals(txn, row["name"], with_suffix=True), self._own.zone)
+        successor = decision.successor
+        has_arrived = successor is not None and successor["name"] == row["name"] and self.holds(txn, successor)
+        return Rollout(formers, predecessor(formers), decision, has_arrived)
 
-    def _former(self, txn: Txn, row: FormerName) -> Image | None:
-        image, zone = self._catalogue.shared(txn, row["uuid"]), self._own.zone
-        if image is None and (image := row.get("deleted")) is not None:
-            far = [at for at in image["locations"] if at["zone"] != zone]
-            image = image | {"locations": [*self._catalogue.retained(txn, row["uuid"]), *far]}
-        is_usable = image and image["owner"] == row["owner"] and listing.is_listed(image, zone)
-        return image if image and is_usable and former_names.may_stand_in(image) else None
+    def _last_state(self, txn: Txn, row: FormerName) -> Image | None:
+        """Return the build as the registry has it, or had it at its delete; None if this zone can't be sure of that."""
+        if (image := self._catalogue.shared(txn, row["uuid"])) is not None:
+            return None if "unregistered" in image else image
+        if row.get("tombstone_epoch") != self._catalogue.epoch(txn):
+            return None
+        far = [at for at in row["deleted"]["locations"] if at["zone"] != self._own.zone]
+        return row["deleted"] | {"locations": [*self._catalogue.retained(txn, row["uuid"]), *far]}
 
-    def image_deleted(self, txn: Txn, image: Image, *, by_other_zone: bool = False) -> None:
-        """Retain the data if a successor has yet to arrive. Some tools delete a build before they create the next."""
-        for row in former_names.rows(txn, image["uuid"]) if image["visibility"] in former_names.OPEN else ():
-            if holders := self._holders(txn, row):
-                is_needed = self.is_expected(holders[0]) and not self.holds(txn, holders[0])
-            elif holds_public(self._config, txn):
-                is_needed = by_other_zone or image["home_zone"] != self._own.zone or "deleted" in row
-            else:
-                is_needed = self.prefetches(txn) and self._is_swap(txn, row)
-            if is_needed and former_names.may_stand_in(image) and self.holds(txn, image):
-                former_names.put(txn, row | {"deleted": image})
+    def _former(self, txn: Txn, row: FormerName, image: Image | None) -> Former:
+        if image is None:
+            return Former(row, None, is_allowed=False, is_held=False, is_awaited=False)
+        zone = self._own.zone
+        is_offered = image["owner"] == row["owner"] and listing.is_listed(image, zone)
+        return Former(
+            row,
+            image,
+            is_allowed=is_offered and former_names.may_stand_in(withdrawals.applied(txn, image)),
+            is_held=self.holds(txn, image),
+            is_awaited=row.get("is_awaited", self.prefetches(txn) or zone in replicas.of(image)),
+        )
+
+    def _rivals(self, txn: Txn, name: str, *, with_suffix: bool) -> list[Rival]:
+        images = list(former_names.namesakes(txn, self._catalogue.shared, name))
+        if with_suffix:
+            images += former_names.with_suffix(txn, self._catalogue.shared, name)
+        listed = (withdrawals.applied(txn, image) for image in images if not image["os_hidden"])
+        return [Rival(image, self.holds(txn, image)) for image in listed]
+
+    def image_deleted(self, txn: Txn, image: Image, *, has_tombstone: bool, by_other_zone: bool = False) -> None:
+        """Retain a deleted build's data if a successor has yet to arrive.
+
+        `has_tombstone`: the changefeed has brought the delete, and so all earlier changes. Until then the build doesn't
+        stand in, since another zone may have withdrawn it.
+        """
+        for row in former_names.rows(txn, image["uuid"]):
+            is_remote = by_other_zone or image["home_zone"] != self._own.zone
+            if self._is_worth_retaining(txn, self._former(txn, row, image), is_remote=is_remote):
+                row["deleted"] = image
+                if has_tombstone:
+                    row["tombstone_epoch"] = self._catalogue.epoch(txn)
+                former_names.put(txn, row)
             else:
                 former_names.remove(txn, row)
 
-    def is_expected(self, successor: Image) -> bool:
-        """Whether its data are to come from another zone."""
-        is_far = successor["home_zone"] != self._own.zone
-        return successor["status"] == "active" or (is_far and successor["status"] in ("queued", "saving"))
+    def _is_worth_retaining(self, txn: Txn, former: Former, *, is_remote: bool) -> bool:
+        """Whether a deleted build may have to stand in. `is_remote`: another zone has published or deleted it."""
+        rivals = self._rivals(txn, former.row["name"], with_suffix=True)
+        verdict = decide([former], rivals, self._own.zone).verdict
+        if verdict != "no_successor":
+            return verdict in _NEEDED
+        # Some tools delete a build before they create or rename the next.
+        if holds_public(self._config, txn):
+            return is_remote or "deleted" in former.row
+        return self.prefetches(txn) and swap_partner(former, rivals, self._own.zone) is not None
 
     # For readers.
 
@@ -150,30 +190,20 @@ class Predecessors:
     def _all(self) -> dict[str, StandIn]:
         if (version := self.version()) != self._version:
             txn = self._store.committed()
-            found = filter(None, (self._stand_in(txn, rollout) for rollout in self.rollouts(txn)))
+            found = filter(None, map(_stand_in, self.rollouts(txn)))
             ranked = sorted(found, key=lambda stand_in: bool(stand_in.replaces))  # an image can have lost two names
             self._version, self._stand_ins = version, {stand_in.image["uuid"]: stand_in for stand_in in ranked}
         return self._stand_ins
 
-    def _stand_in(self, txn: Txn, rollout: Rollout) -> StandIn | None:
-        if rollout.predecessor is None:
-            return None
-        (row, image), holders = rollout.predecessor, rollout.holders
-        if not row.get("is_awaited", self.prefetches(txn) or self._own.zone in replicas.of(image)):
-            return None
-        shown: Image = image | {"name": row["name"], "os_hidden": False, "visibility": "public"}
-        shown["os_glance_predecessor_of"] = holders[0]["uuid"] if holders else "unknown"
-        if not holders:
-            return StandIn(shown, []) if rollout.is_waiting and self._is_swap(txn, row) else None
-        if rollout.has_arrived:
-            return StandIn(shown, [], is_listed=False) if "deleted" in row else None
-        lacking = [holder["uuid"] for holder in holders if not self.holds(txn, holder)]
-        return StandIn(shown, lacking) if self.is_expected(holders[0]) else None
 
-    def _is_swap(self, txn: Txn, row: FormerName) -> bool:
-        """Whether another zone seems to swap names: a build is called like the vacant name with a suffix."""
-        similar = list(former_names.beginning_with(txn, self._catalogue.shared, row["name"]))
-        if any(image["name"] == row["name"] and not image["os_hidden"] for image in similar):  # of another owner
-            return False
-        far = (image for image in similar if image["owner"] == row["owner"] and image["home_zone"] != self._own.zone)
-        return any(re.match(re.escape(row["name"]) + r"[\W_]", image["name"] or "") for image in far)
+def _stand_in(rollout: Rollout) -> StandIn | None:
+    """Return what tenants see of the rollout's predecessor, if that differs from the catalogue."""
+    former = rollout.predecessor
+    verdict, successor, replaces = rollout.decision
+    is_listed = verdict in ("stands_in", "swap")
+    is_lingering = verdict == "arrived" and former.is_awaited and "deleted" in former.row
+    if former.image is None or successor is None or not (is_listed or is_lingering):
+        return None
+    shown: Image = former.image | {"name": former.row["name"], "os_hidden": False, "visibility": "public"}
+    shown["os_glance_predecessor_of"] = "unknown" if verdict == "swap" else successor["uuid"]
+    return StandIn(shown, replaces, is_listed)

@@ -95,7 +95,7 @@ class Blobs(Subsystem):
         self.scrub_throughput = Throughput(db, own, self.scrub, self.cache)
         self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()), self.scrub.trust)
         self.predecessors = Predecessors(db, own, self.cache)
-        self.deletions = Deletions(db, ledger, own, registry, self.predecessors)
+        self.deletions = Deletions(db, ledger, own, registry)
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1, self.deletions)
         self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)

@@ -25,6 +25,19 @@ _EXAMPLES = """\
   zonegw data deleted release                                     free space during a partition
   zonegw data undelete 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw data remove 0b1c2d3e-0000-4000-8000-00000000000a         a copy that a rule protects
+  zonegw data withdraw 0b1c2d3e-0000-4000-8000-00000000000a       an unsafe build, during a partition
+"""
+_REMOVE = """\
+Remove this zone's copy of an image, even if a rule protects it.
+
+During a partition, this works only for prefetched copies and the zone's own images. The zone may fetch the data again.
+To keep tenants from using an image, run `zonegw data withdraw`.
+"""
+_WITHDRAW = """\
+Deactivate an image for the clients of this zone only. This also works during a partition.
+
+Tenants can't boot or download the image, and it doesn't stand in for a newer build. Its data stay. The withdrawal lasts
+until --undo, and `zonegw status` lists it. A group of gateways needs feature level 7.
 """
 _RISK = "an image that another zone has protected meanwhile reappears without its data"
 
@@ -39,13 +52,11 @@ def add(commands: Commands) -> None:
     _add_deleted(verbs)
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted image whose data are retained", _undelete)
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
-    remove = add_verb(
-        verbs,
-        "remove",
-        "remove this zone's copy even if a rule protects it; the image's zone must be reachable",
-        _remove,
-    )
+    remove = add_verb(verbs, "remove", "remove this zone's copy of an image", _remove, description=_REMOVE)
     remove.add_argument("image", metavar="IMAGE", help="UUID")
+    withdraw = add_verb(verbs, "withdraw", "deactivate an image in this zone only", _withdraw, description=_WITHDRAW)
+    withdraw.add_argument("image", metavar="IMAGE", help="UUID")
+    withdraw.add_argument("--undo", action="store_true", help="end the withdrawal")
 
 
 def _add_orphan(verbs: Commands) -> None:
@@ -174,4 +185,12 @@ def _purge(arguments: argparse.Namespace) -> int:
 def _remove(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "POST", f"/data/copies/{arguments.image}/remove")
     line = f"the copy in {', '.join(document['stores'])} is being removed; a rule that wants it makes it again"
+    return show(arguments, document, line)
+
+
+def _withdraw(arguments: argparse.Namespace) -> int:
+    document = ask(arguments, "POST", "/data/withdrawals", image=arguments.image, withdrawn=not arguments.undo)
+    if arguments.undo:
+        return show(arguments, document, f"image {document['image']} is no longer withdrawn in this zone")
+    line = f"image {document['image']} is withdrawn in this zone; to withdraw it everywhere, deactivate it"
     return show(arguments, document, line)

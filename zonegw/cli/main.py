@@ -175,7 +175,7 @@ def _status(arguments: argparse.Namespace) -> int:
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
         print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
         return EXIT_FAILED
-    if chosen and (document.get("public_images_held") or document.get("public_images_lacking")):
+    if chosen and "public_images_held" in document:
         with suppress(RuntimeError):  # only the operator socket names images
             document["public_images"] = ask(arguments, "GET", "/public-images")
             _add_public_images(table, document["public_images"])
@@ -184,8 +184,12 @@ def _status(arguments: argparse.Namespace) -> int:
 
 def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
     for image in details["lacking"][:_NAMED_MAX]:
-        instead = "; its predecessor is here" if image["predecessor"] else ""
-        table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}{instead}")
+        table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}")
+    for image in details.get("predecessors", [])[:_NAMED_MAX]:
+        label = "deleted predecessor" if image["is_deleted"] else "predecessor"
+        table.add_row(label, f"{image['name']} ({image['image']}) {image['detail']}")
+    for image in details.get("withdrawn", [])[:_NAMED_MAX]:
+        table.add_row("withdrawn here", f"{image['name']} ({image['image']})")
     for name in details["equal_names"][:_NAMED_MAX]:
         table.add_row("equal names", f"{name}: several public images have this name; rename all but one")
     if max(map(len, details.values())) > _NAMED_MAX:

@@ -1,19 +1,15 @@
 """Builds: the public images as prefetch sees them. Which it fetches, whereto, and in which order."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
 from raftreg.service import public_images
-from raftreg.service.public_images import Why
+from raftreg.service.public_images import DATE_SUFFIX, Why
 from zonegw.config.gateway import Config
 from zonegw.database import listing
 from zonegw.records import Image
-
-# As in "Debian 12 (20260101)" or "debian-12-2026-01-01".
-_DATE = re.compile(r"[ _-]?\(?20[0-9]{2}-?[01][0-9]-?[0-3][0-9][0-9._-]*\)?\Z")
 
 
 class Place(Enum):
@@ -65,25 +61,28 @@ class Build(NamedTuple):
     is_superseded: bool
     is_due: bool
     lack: Why | None
+    architecture: frozenset[str] = frozenset()
 
 
 def kind_of(image: Image) -> tuple[str | None, ...]:
     """Equal for the builds of one operating system, as far as their metadata tell."""
     if "os_distro" not in (properties := image["properties"]):
-        return image["owner"], _DATE.sub("", image["name"] or "")
+        return image["owner"], DATE_SUFFIX.sub("", image["name"] or "")
     return image["owner"], *map(properties.get, ("os_distro", "os_version", "architecture"))
 
 
 def ranked(builds: Iterable[Build]) -> list[Build]:
     """In the order of fetching: the newest build of each kind, then the second of each, and superseded ones last.
 
-    A new zone has seen no name move. So a build is also superseded if a newer one has its name without the date.
+    A new zone has seen no name move. So a build is also superseded if a newer one for its architecture has its name
+    without the date.
     """
-    newer, generations, ranks = set[tuple[str | None, str]](), Counter[tuple[object, ...]](), []
+    newer, generations, ranks = set[tuple[object, ...]](), Counter[tuple[object, ...]](), []
     for build in sorted(builds, key=lambda build: -build.created_at):
-        is_superseded = build.is_superseded or (build.owner, _DATE.sub("", build.name)) in newer
+        undated = DATE_SUFFIX.sub("", build.name)
+        is_superseded = build.is_superseded or (build.owner, build.architecture, undated) in newer
         if build.is_base_image and build.name:
-            newer.add((build.owner, build.name))
+            newer.add((build.owner, build.architecture, build.name))
         generations[build.kind, is_superseded] += 1
         rank = is_superseded, not build.is_base_image, generations[build.kind, is_superseded]
         ranks.append((rank, build._replace(is_superseded=is_superseded)))

@@ -6,10 +6,11 @@ from collections import Counter
 from typing import Any
 
 from raftreg.service import public_images
-from raftreg.service.public_images import WHY, Holdings
-from zonegw.blobs.predecessors import Predecessors
+from raftreg.service.public_images import VERDICTS, WHY, Holdings
+from zonegw.blobs.predecessors import Predecessors, Rollout
 from zonegw.copies.builds import Build
 from zonegw.copies.prefetch import Prefetch
+from zonegw.database import former_names, withdrawals
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
@@ -43,12 +44,16 @@ class HeldImages:
     def _lacking(self) -> list[tuple[Build, public_images.Why, str]]:
         return [(build, *lack) for build in self._base_images() if build.lack and (lack := self._prefetch.lack(build))]
 
+    def _rollouts(self) -> list[Rollout]:
+        """Return the rollouts that have not ended; first those that need their predecessor or have a successor."""
+        rollouts = self._predecessors.rollouts(self._db.store.committed())
+        unfinished = (rollout for rollout in rollouts if not rollout.has_arrived)
+        return sorted(unfinished, key=lambda rollout: (not rollout.needs_predecessor, not rollout.decision.successor))
+
     def _replaced(self) -> dict[str, str]:
-        """The UUIDs of the predecessors that this zone holds, by successor."""
+        """The UUIDs of the predecessors that stand in during a partition, by successor."""
         return {
-            rollout.holders[0]["uuid"]: rollout.predecessor[0]["uuid"]
-            for rollout in self._predecessors.rollouts(self._db.store.committed())
-            if rollout.holders and rollout.predecessor
+            uuid: rollout.predecessor.row["uuid"] for rollout in self._rollouts() for uuid in rollout.decision.replaces
         }
 
     def document(self) -> dict[str, int]:
@@ -73,16 +78,44 @@ class HeldImages:
              "detail": error if why != "fetching" and error else WHY[why]}
             for build, why, error in self._lacking() if why != "superseded"
         ]  # fmt: skip
-        return {"lacking": lacking, "equal_names": sorted(name for name, count in names.items() if count > 1)}
+        return {
+            "lacking": lacking,
+            "equal_names": sorted(name for name, count in names.items() if count > 1),
+            "predecessors": self._decisions(),
+            "withdrawn": self._withdrawn(),
+        }
+
+    def _decisions(self) -> list[dict[str, Any]]:
+        """Describe each predecessor once. A deleted build has also lost its dated name, which no client waits for."""
+        by_uuid: dict[str, Rollout] = {}
+        for rollout in self._rollouts():
+            by_uuid.setdefault(rollout.predecessor.row["uuid"], rollout)
+        return list(map(_described, by_uuid.values()))
+
+    def _withdrawn(self) -> list[dict[str, Any]]:
+        """Describe the withdrawn images that clients could otherwise get."""
+        read = self._db.store.committed()
+        images = (
+            self._db.catalogue.get(read, uuid) or former_names.retained(read, uuid) for uuid in withdrawals.uuids(read)
+        )
+        return [{"image": image["uuid"], "name": image["name"]} for image in images if image]
 
     def _holdings(self) -> Holdings:
         held = [build.number for build in self._base_images() if build.number and build.lack is None]
         prefetches, replaced = self._predecessors.prefetches(self._db.store.committed()), self._replaced()
         holdings = Holdings(prefetches=prefetches, held=held, lacking={}, replaced=[])
+        has_verdicts = self._link.level >= public_images.VERDICTS_LEVEL
+        decisions = (rollout.decision for rollout in reversed(self._rollouts()))
+        verdicts = {successor["uuid"]: verdict for verdict, successor, _ in decisions if successor}
         for build, why, _ in self._lacking():
-            if build.number:
-                holdings["lacking"].setdefault(why, []).append(build.number)
-                holdings["replaced"] += [build.number] if build.uuid in replaced else []
+            if not build.number:
+                continue
+            reason = "failed" if why == "withdrawn" and not has_verdicts else why
+            holdings["lacking"].setdefault(reason, []).append(build.number)
+            if build.uuid in replaced:
+                holdings["replaced"].append(build.number)
+            if has_verdicts and build.uuid in verdicts:
+                holdings.setdefault("verdicts", {}).setdefault(verdicts[build.uuid], []).append(build.number)
         return holdings
 
     async def run(self) -> None:
@@ -103,3 +136,16 @@ class HeldImages:
             except (RegistryAway, RegistryRefused) as error:
                 logger.warning("the registry can't be told which public images this zone holds: %s", error)
                 await asyncio.sleep(db.config.limits.retry_delay_max_s)
+
+
+def _described(rollout: Rollout) -> dict[str, Any]:
+    row = rollout.predecessor.row
+    verdict, successor, _ = rollout.decision
+    return {
+        "image": row["uuid"],
+        "name": row["name"],
+        "is_deleted": "deleted" in row,
+        "successor": successor["uuid"] if successor else None,
+        "verdict": verdict,
+        "detail": VERDICTS[verdict],
+    }

@@ -54,6 +54,7 @@ class DataLifecycle:
     def own_delete_done(self, txn: Txn, image: Image) -> None:
         """A delete by this zone is final. Data that the zone put into others are removed there too, unless a
         rule protects them."""
+        self._predecessors.image_deleted(txn, image, has_tombstone=False)
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image))
         far = (
             at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
@@ -119,7 +120,8 @@ class DataLifecycle:
         `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
         known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
         self._ask_about(txn, image)
-        self._predecessors.image_deleted(txn, image, by_other_zone=by.get("zone") not in (None, self._zone))
+        by_other_zone = by.get("zone") not in (None, self._zone)
+        self._predecessors.image_deleted(txn, image, has_tombstone=True, by_other_zone=by_other_zone)
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)

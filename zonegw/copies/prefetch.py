@@ -24,7 +24,7 @@ from zonegw.copies.builds import Build, Place, Target
 from zonegw.copies.copier import Copier
 from zonegw.copies.pins import Pins
 from zonegw.copies.spare_copies import SpareCopies
-from zonegw.database import former_names, level, listing, prefetched, replicas
+from zonegw.database import former_names, level, listing, prefetched, replicas, withdrawals
 from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skipped
 from zonegw.database.subsystem import Database
@@ -93,7 +93,8 @@ class Prefetch:
         if build.lack is None:
             return None
         attempt = self._attempts.get(build.uuid)
-        why, error = (attempt.why, attempt.error) if attempt and build.lack != "lost" else (build.lack, "")
+        is_final = build.lack in ("lost", "withdrawn")
+        why, error = (attempt.why, attempt.error) if attempt and not is_final else (build.lack, "")
         return ("superseded", "") if build.is_superseded else (why, error)
 
     # What to fetch.
@@ -208,11 +209,12 @@ class Prefetch:
         self._cache.drop_useless_parts()
         found = {build.uuid: build for build in builds.ranked(await self._builds())}
         rollouts = self._predecessors.rollouts(self._store.read())
-        needed = {step.predecessor[0]["uuid"]: step for step in rollouts if step.is_waiting and step.predecessor}
+        needed = {rollout.predecessor.row["uuid"]: rollout for rollout in rollouts if rollout.needs_predecessor}
         self._replaced = {
-            step.holders[0]["uuid"]: step.predecessor[1]["size"] or 0
-            for step in needed.values() if step.holders and step.predecessor
-        }  # fmt: skip
+            successor["uuid"]: predecessor["size"] or 0
+            for rollout in needed.values()
+            if (successor := rollout.decision.successor) and (predecessor := rollout.predecessor.image)
+        }
         superseded = [uuid for uuid, build in reversed(found.items()) if build.is_superseded and uuid not in needed]
         if superseded != self._superseded or found.keys() != (self.builds or {}).keys():
             self._retry("no_space")
@@ -251,7 +253,9 @@ class Prefetch:
         read, uuid, target = self._store.read(), image["uuid"], self.target(image)
         is_due = self._due_target(image) is not None
         lack: Why | None = None
-        if not self._predecessors.holds(read, image):
+        if withdrawals.has(read, uuid):
+            lack = "withdrawn"
+        elif not self._predecessors.holds(read, image):
             is_lost = not any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"])
             needs_repair = any(at["zone"] == self._zone for at in image["locations"])
             is_coming = is_due or self._zone in replicas.of(image)
@@ -261,6 +265,7 @@ class Prefetch:
         return Build(
             uuid, image["number"], image["owner"], image["name"] or "", builds.kind_of(image), image["size"] or 0,
             image["created_at"], public_images.is_base_image(image), is_superseded, is_due, lack,
+            public_images.architecture(image),
         )  # fmt: skip
 
     # Fetching.

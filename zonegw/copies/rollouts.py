@@ -4,7 +4,9 @@ the predecessor. Time counts only while the changefeed runs, so nothing ends dur
 import asyncio
 import time
 
+from raftreg.service.public_images import UPLOAD_MAX_S
 from zonegw.blobs.predecessors import Rollout
+from zonegw.blobs.stand_in import Former
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.database import former_names
@@ -38,32 +40,27 @@ class Rollouts:
         self._probes: dict[str, tuple[bool, float]] = {}
 
     async def run(self) -> None:
-        """Never returns."""
+        """Update the records of former names, and remove those whose rollout has ended. Runs until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
-            successors = [rollout.holders[0] for rollout in self._rollouts() if rollout.holders and rollout.is_waiting]
-            awaited = {image["uuid"]: await self._is_awaited(image) for image in successors}
+            missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
+            awaited = {image["uuid"]: await self._is_awaited(image) for image in missing if image}
             since, self._since = self._since if self._link.up and self._feed.is_current else {}, {}
             for rollout in self._rollouts():
-                for row, image in rollout.formers:
-                    phase = (
-                        row["uuid"],
-                        row["name"],
-                        row["revision"],
-                        bool(rollout.holders),
-                        rollout.has_arrived,
-                        not image,
-                    )
+                successor = rollout.decision.successor
+                is_awaited = awaited.get(successor["uuid"]) if successor else None
+                for former in rollout.formers:
+                    row = former.row
+                    phase = row["uuid"], row["name"], row["revision"], rollout.decision.verdict, former.is_allowed
                     self._since[phase] = began = since.get(phase, time.monotonic())
-                    is_awaited = awaited.get(rollout.holders[0]["uuid"]) if rollout.holders else None
-                    self._follow(rollout, row, image, time.monotonic() - began, is_awaited)
+                    self._follow(rollout, former, time.monotonic() - began, is_awaited)
 
     def _rollouts(self) -> list[Rollout]:
         return self._predecessors.rollouts(self._store.read())
 
     def _is_coming(self, uuid: str) -> bool:
         build = (self._prefetch.builds or {}).get(uuid)
-        if build is None or not build.is_base_image:  # it has no data yet, or was not scanned
+        if build is None or not build.is_base_image:  # it was not scanned since its upload
             return self._predecessors.prefetches(self._store.read())
         return (self._prefetch.lack(build) or ("fetching",))[0] in ("fetching", "unreachable", "failed")
 
@@ -77,20 +74,22 @@ class Rollouts:
                 self._probes[zone] = await self._client.reaches(zone), time.monotonic()
             if self._probes[zone][0]:
                 return False
-        return successor["status"] == "active"
+        return True
 
-    def _follow(
-        self, rollout: Rollout, row: FormerName, image: Image | None, age_s: float, is_awaited: bool | None
-    ) -> None:
-        is_held = image is not None and self._predecessors.holds(self._store.read(), image)
-        is_overtaken = rollout.predecessor is not None and rollout.predecessor[0]["revision"] > row["revision"]
+    def _follow(self, rollout: Rollout, former: Former, age_s: float, is_awaited: bool | None) -> None:
+        """Update or remove the record of a former name, which has been in its present phase for `age_s`."""
+        row, image = former.row, former.image
+        verdict, successor, _ = rollout.decision
+        is_overtaken = rollout.predecessor.is_usable and rollout.predecessor.row["revision"] > row["revision"]
         if rollout.has_arrived or is_overtaken:
             is_over = "deleted" not in row or age_s > GAP_MAX_S
-        elif not is_held:
+        elif not former.is_allowed:
+            # The status explains meanwhile why tenants get a build whose data are missing.
+            is_over = age_s > (VACANCY_MAX_S if successor else GAP_MAX_S)
+        elif not former.is_held:
             is_over = age_s > GAP_MAX_S and not self._prefetch.is_running(row["uuid"])
         else:
-            is_expected = bool(rollout.holders) and self._predecessors.is_expected(rollout.holders[0])
-            is_over = age_s > VACANCY_MAX_S and not is_expected
+            is_over = successor is None and age_s > (UPLOAD_MAX_S if verdict == "uploading" else VACANCY_MAX_S)
         new: FormerName = row | {"is_recent": row["is_recent"] and age_s <= GAP_MAX_S}
         if is_awaited is not None:
             new["is_awaited"] = is_awaited
@@ -99,6 +98,6 @@ class Rollouts:
         with self._store.transaction() as txn:
             (former_names.remove if is_over else former_names.put)(txn, new)
             is_renamed = image is not None and "deleted" not in row and image["name"] != row["name"]
-            if is_over and (rollout.holders or is_overtaken) and is_renamed:
+            if is_over and (successor or is_overtaken) and is_renamed:
                 former_names.note_superseded(txn, row["uuid"])
             txn.after_commit(self._prefetch.scan)

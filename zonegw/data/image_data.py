@@ -20,7 +20,7 @@ from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
-from zonegw.database import prefetched, replicas
+from zonegw.database import prefetched, replicas, withdrawals
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
@@ -255,7 +255,7 @@ class ImageData:
             with suppress(NotFound):
                 image = self._images.find(read, who, uuid)
                 self._images.policy.require("fetch_image_location", who, image)
-                self._check_active(who, image)
+                self._check_active(who, withdrawals.applied(read, image))
                 if any(self._url(location) == url for location in self._reader.in_this_zone(image)):
                     return await self._reader.open(image)
         zone = self._own.zone

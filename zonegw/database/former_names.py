@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import NotRequired, TypedDict
 
+from raftreg.service.public_images import architecture
 from zonegw.database import listing
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn
@@ -19,6 +20,8 @@ OPEN = ("public", "community")
 # Lists read all rows. More exist only for a moment, as after a mass delete.
 _ROWS_MAX = 1024
 _NAMESAKES_MAX = 32
+# Years of dated builds, also of variants such as "Debian 12 minimal".
+_SUFFIXED_MAX = 256
 
 Find = Callable[[Txn, str], Image | None]
 
@@ -26,7 +29,8 @@ Find = Callable[[Txn, str], Image | None]
 class FormerName(TypedDict):
     """The image had the name at its `revision`. While the row `is_recent`, a second rename may be on its way.
     `is_awaited`: whether tenants are to wait for the successor's data; missing until the leader has decided.
-    `deleted` is the last version of a deleted image whose data are retained."""
+    `deleted` is the last known version of a deleted image whose data are retained. `tombstone_epoch` is the epoch in
+    which the changefeed brought the tombstone. Only within that epoch is `deleted` certain to be the last version."""
 
     uuid: str
     owner: str
@@ -35,6 +39,7 @@ class FormerName(TypedDict):
     is_recent: bool
     is_awaited: NotRequired[bool]
     deleted: NotRequired[Image]
+    tombstone_epoch: NotRequired[int]
 
 
 def key_of(uuid: str, name: str) -> bytes:
@@ -80,20 +85,27 @@ def may_stand_in(image: Image) -> bool:
     return image["status"] == "active" and image["visibility"] in OPEN
 
 
-def namesakes(txn: Txn, find: Find, owner: str, name: str) -> Iterator[Image]:
-    """The owner's public images that this zone lists with the name, hidden ones too; the newest first."""
-    named = _by_name(txn, find, listing.text_value(name), reverse=True)
-    return (image for image in named if (image["owner"], image["name"]) == (owner, name))
+def namesakes(txn: Txn, find: Find, name: str) -> Iterator[Image]:
+    """Return the public images that this zone lists with the name, hidden ones too; the newest first."""
+    return (image for image in _by_name(txn, find, listing.text_value(name)) if image["name"] == name)
 
 
-def beginning_with(txn: Txn, find: Find, name: str) -> Iterator[Image]:
-    """The public images of all owners whose names begin like this."""
-    return _by_name(txn, find, listing.text_value(name)[:-1], reverse=False)
+def with_suffix(txn: Txn, find: Find, name: str) -> Iterator[Image]:
+    """Return the public images whose names begin with `name`, and are longer."""
+    similar = _by_name(txn, find, listing.text_value(name)[:-1], _SUFFIXED_MAX)
+    return (image for image in similar if image["name"] != name and (image["name"] or "").startswith(name))
 
 
-def _by_name(txn: Txn, find: Find, value: bytes, *, reverse: bool) -> Iterator[Image]:
-    entries = listing.walk(txn, [listing.PUBLIC], "name", reverse=reverse, value=value)
-    return filter(None, (find(txn, uuid) for _, uuid in islice(entries, _NAMESAKES_MAX)))
+def _builds_like(txn: Txn, find: Find, image: Image) -> Iterator[Image]:
+    """Yield the public images with this image's owner, name and architecture, hidden ones too; the newest first."""
+    for other in namesakes(txn, find, image["name"] or ""):
+        if other["owner"] == image["owner"] and architecture(other) == architecture(image):
+            yield other
+
+
+def _by_name(txn: Txn, find: Find, value: bytes, most: int = _NAMESAKES_MAX) -> Iterator[Image]:
+    entries = listing.walk(txn, [listing.PUBLIC], "name", reverse=True, value=value)
+    return filter(None, (find(txn, uuid) for _, uuid in islice(entries, most)))
 
 
 def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
@@ -107,11 +119,11 @@ def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone
             for row in rows(txn, before["uuid"]):
                 remove(txn, row)
         elif lost and not (was_superseded or was_provisional):
-            _note(txn, before["uuid"], *lost, _last_revision(txn, before, find, *lost))
+            _note(txn, before["uuid"], *lost, _last_revision(txn, before, find))
     if after is not None and gained and lost != gained:
         txn.delete("meta", key_of(after["uuid"], gained[1]))
         with skipped("an image of the same name"):
-            older = (image for image in namesakes(txn, find, *gained) if image["created_at"] < after["created_at"])
+            older = (image for image in _builds_like(txn, find, after) if image["created_at"] < after["created_at"])
             previous = next(filter(may_stand_in, older), None)
             if previous and not (previous["os_hidden"] and txn.get("meta", key_of(previous["uuid"], gained[1]))):
                 _note(txn, previous["uuid"], *gained, 0 if previous["os_hidden"] else previous["revision"])
@@ -121,12 +133,12 @@ def _note(txn: Txn, uuid: str, owner: str, name: str, revision: int) -> None:
     put(txn, FormerName(uuid=uuid, owner=owner, name=name, revision=revision, is_recent=True))
 
 
-def _last_revision(txn: Txn, image: Image, find: Find, owner: str, name: str) -> int:
+def _last_revision(txn: Txn, image: Image, find: Find) -> int:
     """When the name last meant this image: a newer image may have had it too for some time."""
     with skipped("an image of the same name"):
-        newer = (other for other in namesakes(txn, find, owner, name) if other["created_at"] > image["created_at"])
+        newer = (other for other in _builds_like(txn, find, image) if other["created_at"] > image["created_at"])
         if any(not other["os_hidden"] for other in newer):
-            return next((row["revision"] for row in rows(txn, image["uuid"]) if row["name"] == name), 0)
+            return next((row["revision"] for row in rows(txn, image["uuid"]) if row["name"] == image["name"]), 0)
     return image["revision"]
 
 

@@ -45,6 +45,7 @@ from zonegw.operators.quarantine import QuarantineHandlers
 from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
+from zonegw.operators.withdrawals import WithdrawalHandlers
 from zonegw.takeover.zone import Zone
 
 # One header of a request: Keystone's tokens can have several KB.
@@ -112,6 +113,7 @@ class Listeners:
             ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
             CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies),
             DataHandlers(role.images, blobs, role.data, role.uplink),
+            WithdrawalHandlers(role.db, role.copies.prefetch),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from zonegw.blobs.ledger import Ledger, attempts
+from zonegw.database import withdrawals
 from zonegw.database.store import Store, Txn
 from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.records import Image
@@ -76,7 +77,11 @@ class Activity:
         return self._present(image, self._transfer(txn, uuid, job), job, self.staged.size(uuid))
 
     def present_committed(self, image: Image) -> Image:
-        """The same for an image that was just read from the committed view: nothing is ahead of its rows."""
+        """The same for an image that was just read from the committed view: nothing is ahead of its rows.
+
+        Only readers see a withdrawn image as deactivated. Writes go by its real status, so it can still be deactivated.
+        """
+        image = withdrawals.applied(self._store.committed(), image)
         uuid = image["uuid"]
         job = self.jobs.latest_committed(uuid)
         if job is None and image["status"] != "queued":

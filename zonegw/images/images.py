@@ -17,7 +17,7 @@ from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners, trash
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay, prefetched, replicas, rotation
+from zonegw.database import level, overlay, prefetched, replicas, rotation, withdrawals
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
@@ -147,7 +147,7 @@ class Images:
             last = trash.readable(self.store.committed(), uuid, self.catalogue.now_us()) if is_uuid(uuid) else None
             if last is None or not visibility.may_see(who, last):
                 raise
-            image = last
+            image = withdrawals.applied(self.store.committed(), last)
         self.policy.require("get_image", who, image)
         return self.readable(who, image)
 
@@ -391,6 +391,10 @@ class Images:
             ("reactivate", "active", "deactivated") if active else ("deactivate", "deactivated", "active")
         )
         image = self.writable(self.store.read(), request.who, uuid, action)
+        if active and withdrawals.has(self.store.read(), image["uuid"]):
+            raise Conflict(
+                f"image {uuid} is withdrawn in this zone: an operator must run `zonegw data withdraw --undo`"
+            )
         if image["status"] == wanted:
             return await self.store.durable()
         if image["status"] != other:

@@ -69,7 +69,7 @@ _DOUBLINGS_MAX = 8
 # On a link that is down, the client's own deadline comes so much earlier: its error names the cause.
 _REASON_S = 0.5
 
-_REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand", "unregistered_images")
+_REPORTED = ("staleness_s", "queue_depth", "queue_oldest_s", "parked", "runway_s", "ids_on_hand", "unregistered_images")
 LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 

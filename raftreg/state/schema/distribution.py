@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, TypedDict
 
-from raftreg.service.public_images import Why
+from raftreg.service.public_images import Verdict, Why
 
 LackReason = Why | Literal["zone_unreachable", "not_reported"]
 
@@ -19,7 +19,8 @@ class SomeZones(TypedDict):
 class ImageDistribution(TypedDict):
     """A base image in the `zones` that list it. Of those `lacking` it, the `predecessor` zones boot an earlier build.
 
-    `equal_name`: some zone lists another base image under the same name.
+    `equal_name`: some zone lists another base image under the same name. `verdicts` say why the predecessor stands
+    in or not, for the zones that report it.
     """
 
     uuid: str
@@ -28,6 +29,7 @@ class ImageDistribution(TypedDict):
     held: SomeZones
     lacking: dict[LackReason, SomeZones]
     predecessor: SomeZones
+    verdicts: dict[Verdict, SomeZones]
     equal_name: bool
     complete: bool
 
@@ -43,6 +45,8 @@ class DistributionReport(TypedDict):
     """`images` has the newest first; `left_out` counts the older ones beyond the limit.
 
     By zone, `lacking` counts the images that it lacks, and `owed` those of them that it is configured to hold.
+    `publishers` are the home zones of the images that were asked for by name. The registry has all writes that such a
+    zone acknowledged more than so many seconds ago; None if the responding peer can't tell.
     """
 
     images: list[ImageDistribution]
@@ -51,4 +55,5 @@ class DistributionReport(TypedDict):
     unreachable: SomeZones
     lacking: dict[str, int]
     owed: dict[str, int]
+    publishers: dict[str, float | None]
     complete: bool

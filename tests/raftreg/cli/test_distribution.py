@@ -8,6 +8,9 @@ import pytest
 from raftreg.api import metrics
 from raftreg.cli import distribution
 from raftreg.cli.connection import AT_RISK, FAILED
+from raftreg.protocol.zone_report import ZoneReport
+from raftreg.state.tables import FEATURE_LEVEL
+from tests.harness.base_images import NAME, edge_site
 from tests.harness.holdings import holding, publish
 from tests.harness.registry import registry, until
 from tests.harness.scrapes import samples
@@ -28,6 +31,11 @@ async def cloud(tmp_path, monkeypatch):
         yield cluster, client
 
 
+async def heartbeat(client, **queue):
+    """Report the write queue of the publishing zone."""
+    await client.heartbeat("ams", "ams-1", level=FEATURE_LEVEL, report=ZoneReport(state="online", every_s=1, **queue))
+
+
 async def test_zones_are_grouped_by_reason_and_abbreviated_only_in_the_overview(cloud):
     cluster, client = cloud
     await live_zones(client, *(edges := [f"edge{serial}" for serial in range(7)]))
@@ -44,7 +52,7 @@ async def test_zones_are_grouped_by_reason_and_abbreviated_only_in_the_overview(
     assert "zones that lack base images: 8" in (await run(cluster, "zone list")).out
 
 
-async def test_a_wait_that_begins_before_the_image_exists_ends_when_the_last_zone_has_it(cloud):
+async def test_a_wait_that_begins_before_the_image_exists_ends_when_all_zones_have_it_and_the_name_stays(cloud):
     cluster, client = cloud
     waiting = asyncio.create_task(run(cluster, "image distribution debian --wait"))
     for step in (
@@ -52,6 +60,9 @@ async def test_a_wait_that_begins_before_the_image_exists_ends_when_the_last_zon
         lambda: client.batch([update(1, set={"status": "active"})]),
         lambda: client.report_holdings("fra", holding(fetching=[1])),
         lambda: client.report_holdings("fra", holding(1)),
+        lambda: heartbeat(client, queue_depth=1),
+        lambda: heartbeat(client, queue_depth=1, queue_oldest_s=600),
+        lambda: heartbeat(client, queue_depth=1, queue_oldest_s=0),
     ):
         await asyncio.sleep(0.3)
         assert not waiting.done()
@@ -129,3 +140,17 @@ async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud, monke
         }  # fmt: skip
 
     await until(are_counted)
+
+
+async def test_a_wait_for_a_name_needs_the_publishing_zone_whichever_peer_is_asked(tmp_path, monkeypatch):
+    monkeypatch.setattr(distribution, "POLL_S", 0.02)
+    monkeypatch.setattr(distribution, "SETTLE_S", 0.2)
+    async with edge_site(tmp_path, peers="abc") as edge:
+        cluster = edge.registry.cluster
+        old = await edge.held(await edge.publish())
+        for peer in "abc":
+            await run(cluster, f"image distribution '{NAME}' --wait 30s --endpoint {cluster.url(peer)}")
+        await edge.fra.stop()
+        printed = await run(cluster, f"image distribution '{NAME}' --wait 0", AT_RISK)
+        assert "zone fra has yet to confirm" in printed.out
+        await run(cluster, f"image distribution {old['id']} --wait 0")

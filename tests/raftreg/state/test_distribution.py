@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftreg.state import base_images, distribution, listing
+from raftreg.state import base_images, commands, distribution, listing
+from raftreg.state.values import Invalid
 from tests.harness.holdings import base_image
 from tests.harness.state_life import update
 from tests.raftreg.state.test_prefetched import prefetched, report
@@ -101,3 +102,45 @@ def test_5000_zones_are_judged_in_short_steps_without_reading_private_images(sta
     assert read(state, "debian")["images"] == [debian]
     assert max(numbers) == 120
     assert len(steps) > 250
+
+
+@pytest.mark.parametrize(
+    ("name", "attributes", "replaces"),
+    [
+        ("debian (20260201)", {}, True),
+        ("debian-2026-02-01", {"status": "queued"}, True),
+        ("debian (12.5)", {}, True),
+        ("debian 13", {}, False),
+        ("debian minimal (20260201)", {}, False),
+        ("debian (20260201)", {"owner": "vendor"}, False),
+        ("debian (20260201)", {"os_hidden": True}, False),
+        ("debian (20260201)", {"properties": {"architecture": "aarch64"}}, False),
+    ],
+)
+def test_a_name_is_incomplete_for_a_day_while_its_next_build_awaits_the_rename(state, name, attributes, replaces):
+    state.ok(base_image(name, **attributes))
+    assert read(state, "debian", zones=["ams"])["complete"] != replaces
+    assert read(state, state.image(1)["uuid"], zones=["ams"])["complete"]
+    state.now_us += 25 * HOUR_US
+    assert read(state, "debian", zones=["ams"])["complete"]
+
+
+def test_a_name_is_complete_after_a_swap_and_after_its_rollback(state):
+    state.ok(base_image("debian (2)"))
+    for old, new in ((1, 2), (2, 1)):
+        state.do(update(old, set={"name": f"debian ({old})"}), update(new, set={"name": "debian"}))
+        assert read(state, "debian", zones=["ams"])["complete"]
+
+
+def test_a_name_needs_its_newest_build_of_each_architecture(state):
+    state.do(base_image("debian", properties={"architecture": "aarch64"}), report("fra", [2], superseded=[1]))
+    assert not read(state, "debian", zones=["fra"])["complete"]
+
+
+@pytest.mark.parametrize("news", [{"verdicts": {"swap": [1]}}, {"lacking": {"withdrawn": [1]}}])
+def test_verdicts_and_withdrawals_need_level_7(news):
+    command = report("fra") | {"actor": {}}
+    command["holdings"] |= news
+    assert commands.level_of(commands.validate(command, 7)) == 7
+    with pytest.raises(Invalid, match="unknown"):
+        commands.validate(command, 6)

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tests.harness.base_images import NAME, PINS, edge_site
-from tests.harness.gateway import until
+from tests.harness.gateway import FORMATS, until
 from tests.harness.seeds import SEED
 from zonegw.copies import rollouts
 from zonegw.database import former_names
@@ -21,15 +21,6 @@ ZONES = {
 @pytest.fixture(autouse=True)
 def prompt(monkeypatch):
     monkeypatch.setattr(rollouts, "LOOK_S", 0.02)
-
-
-async def swap(edge, old):
-    """The names move, and no data arrive."""
-    await edge.fra.link.disable()
-    new = await edge.publish(f"{NAME} (2)")
-    await edge.change(old, name=f"{NAME} (1)")
-    await edge.change(new, name=NAME)
-    return new
 
 
 @pytest.mark.parametrize("zone", [pytest.param(zone, marks=[pytest.mark.release] * (zone != "new")) for zone in ZONES])
@@ -55,6 +46,7 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
                 current = await edge.publish(f"{NAME} ({month + 1})")
             if order in ("swap", "rename first"):
                 await edge.change(old, name=dated)
+            if order == "swap":
                 await boots()
             elif order == "delete first":
                 await edge.ask("DELETE", old["self"])
@@ -90,7 +82,7 @@ async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_del
     async with edge_site(tmp_path) as edge:
         others = [await edge.publish(name) for name in ("Alma", f"{NAME} !", "Rocky")]
         old = await edge.held(await edge.publish())
-        new, ams = await swap(edge, old), edge.ams.clients
+        new, ams = await edge.swap(old), edge.ams.clients
         if is_deleted:
             await edge.ask("DELETE", old["self"])
             assert [await ams.status("GET", old["self"], user=user) for user in ("bob", "root")] == [404, 404]
@@ -120,7 +112,7 @@ async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_del
 async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
     async with edge_site(tmp_path, **ZONES[zone]) as edge:
         old = await edge.held(await edge.publish())
-        new = await swap(edge, old)
+        new = await edge.swap(old)
         assert await edge.boot() == old["id"]
         if end in ("private", "owner"):
             await edge.change(old, **{"visibility": "private"} if end == "private" else {"owner": "third"})
@@ -136,13 +128,14 @@ async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
 
 async def test_the_image_of_another_owner_is_no_predecessor(tmp_path):
     async with edge_site(tmp_path) as edge:
-        new = await swap(edge, await edge.held(await edge.publish(owner="third")))
+        new = await edge.swap(await edge.held(await edge.publish(owner="third")))
         assert await edge.named() == [new["id"]]
 
 
 async def test_a_vacant_name_is_bridged_through_a_partition_and_ends_after_it(tmp_path, monkeypatch):
     async with edge_site(tmp_path) as edge:
         old = await edge.held(await edge.publish())
+        await edge.publish(f"{NAME} (2)")
         await edge.change(old, name=f"{NAME} (1)")
         await edge.partition()
         await edge.ams.clients.cut_off()
@@ -187,3 +180,39 @@ async def test_pins_retain_a_build_that_is_deleted_before_the_next_one_is_rename
         await edge.ask("DELETE", old["self"])
         await edge.change(new, name=NAME)
         assert await edge.boot() == old["id"]
+
+
+async def test_a_build_stands_in_only_for_an_active_successor_of_its_architecture(tmp_path):
+    async with edge_site(tmp_path) as edge:
+        x86, arm = [await edge.held(await edge.publish(architecture=name)) for name in ("x86_64", "aarch64")]
+        await until(lambda: arm["id"] in edge.ams.role.copies.prefetch.builds, "the scan")
+        assert not edge.ams.role.copies.prefetch.builds[x86["id"]].is_superseded
+        await edge.fra.link.disable()
+        await edge.ask("DELETE", x86["self"])
+        assert edge.verdicts() == {x86["id"]: "no_successor"}
+
+        attributes = {"name": NAME, "visibility": "public", "owner": "other", "hw_architecture": "x86_64"}
+        new = await edge.fra.clients.create(user="root", **FORMATS, **attributes)
+        await edge.synced()
+        assert edge.verdicts() == {x86["id"]: "uploading"}
+        assert await edge.named() == [new["id"], arm["id"]]
+        assert await edge.ams.clients.status("GET", x86["file"]) == 404
+
+        await edge.fra.clients.upload(new, b"new", user="root")
+        await edge.synced()
+        assert edge.verdicts() == {x86["id"]: "stands_in"}
+        assert await edge.named() == [arm["id"], x86["id"]]
+
+
+async def test_in_a_partition_the_newest_image_boots_if_it_was_tagged_after_its_copy(tmp_path):
+    async def newest(query):
+        return (await edge.ams.clients.get(f"/v2/images?{query}&sort=created_at:desc&limit=2", user="bob"))["images"][0]
+
+    async with edge_site(tmp_path) as edge:
+        old = await edge.held(await edge.publish("debian-20260101"))
+        await edge.change(old, tags=["released"])
+        await edge.fra.link.disable()
+        await edge.publish("debian-20260201")
+        await edge.partition()
+        assert await edge.ams.clients.status("GET", (await newest("visibility=public"))["file"]) == 503
+        assert await edge.ams.clients.data(await newest("tag=released")) == edge.data[old["id"]]

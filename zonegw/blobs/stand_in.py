@@ -1,0 +1,109 @@
+"""The rule for predecessors: whether an earlier build stands in under its former name, and why.
+
+`decide` is a pure function. Clients' reads, the status and the zone's report to the registry all use its verdict.
+"""
+
+from typing import NamedTuple
+
+from raftreg.service.public_images import BEFORE_DATA, Verdict, architecture
+from zonegw.database.former_names import FormerName
+from zonegw.records import Image
+
+
+class Former(NamedTuple):
+    """An earlier build of a name. `image` is its last state, or None if the zone may have missed a change of it.
+
+    `is_allowed`: its owner still lets all tenants of this zone download it, and no operator has withdrawn it.
+    `is_held`: the zone has its data. `is_awaited`: tenants are to wait for the successor instead of fetching it.
+    """
+
+    row: FormerName
+    image: Image | None
+    is_allowed: bool
+    is_held: bool
+    is_awaited: bool
+
+    @property
+    def is_usable(self) -> bool:
+        return self.is_allowed and self.is_held
+
+
+class Rival(NamedTuple):
+    """A listed public image whose name is the former name, or begins with it. `is_held`: the zone has its data."""
+
+    image: Image
+    is_held: bool
+
+
+class Decision(NamedTuple):
+    """A verdict on an earlier build. `successor` is the active build that has the name, or is about to get it.
+
+    `replaces` has the UUIDs that tenants' lists omit while the earlier build stands in.
+    """
+
+    verdict: Verdict
+    successor: Image | None = None
+    replaces: tuple[str, ...] = ()
+
+
+def predecessor(formers: list[Former]) -> Former:
+    """Return the latest of the earlier builds that is usable in this zone, or else the latest."""
+    return next((former for former in formers if former.is_usable), formers[0])
+
+
+def decide(formers: list[Former], rivals: list[Rival], zone: str) -> Decision:
+    """Decide whether the `predecessor` among the `formers` stands in for the tenants of `zone`.
+
+    The formers share name, owner and architecture. They come latest first, and so do the rivals with that name.
+    """
+    former = predecessor(formers)
+    holders = [rival for rival in rivals if rival.image["name"] == former.row["name"] and _is_build(former, rival)]
+    active = [holder for holder in holders if holder.image["status"] == "active"]
+    successor = active[0].image if active else None
+    if former.image is None:
+        return Decision("state_unknown", successor)
+    if not former.is_allowed:
+        return Decision("withdrawn", successor)
+    if not former.is_held:
+        return Decision("not_held", successor)
+    if active and not active[0].is_held:
+        missing = tuple(holder.image["uuid"] for holder in active if not holder.is_held)
+        return Decision("stands_in" if former.is_awaited else "on_demand", successor, missing)
+    if holders and holders[0].image["status"] in BEFORE_DATA and holders[0].image["home_zone"] != zone:
+        return Decision("uploading")
+    if active:
+        return Decision("arrived", successor)
+    if former.is_awaited and _is_just_renamed(formers[0]):
+        partner = swap_partner(formers[0], rivals, zone)
+        return Decision("swap" if partner else "no_successor", partner)
+    return Decision("no_successor")
+
+
+def swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None:
+    """Return the build that seems about to get the vacant name: another zone's build that has it with a suffix."""
+    name = former.row["name"]
+    partners = []
+    for rival in rivals:
+        image = rival.image
+        suffix = (image["name"] or "").removeprefix(name)
+        if not suffix and (_is_build(former, rival) or image["owner"] != former.row["owner"]):
+            return None
+        is_other = image["uuid"] != former.row["uuid"] and image["home_zone"] != zone
+        if _is_build(former, rival) and is_other and image["status"] == "active" and not suffix[0].isalnum():
+            partners.append(image)
+    return max(partners, key=lambda image: image["created_at"], default=None)
+
+
+def _is_build(former: Former, rival: Rival) -> bool:
+    """Whether the rival has the former build's owner and, if that is known, its architecture."""
+    if rival.image["owner"] != former.row["owner"]:
+        return False
+    return former.image is None or architecture(rival.image) == architecture(former.image)
+
+
+def _is_just_renamed(former: Former) -> bool:
+    """Whether a recent rename, and nothing else, has taken the name from the image."""
+    row, image = former.row, former.image
+    if image is None or "deleted" in row or image["visibility"] != "public" or image["os_hidden"]:
+        return False
+    return row["is_recent"] and image["name"] != row["name"]

@@ -1,0 +1,34 @@
+"""Withdrawals: images that an operator has deactivated for the clients of this zone only.
+
+The registry has no say in them, so they work during a partition. Only the operator removes a row. It outlasts even the
+image's delete, which a restore of the registry may undo.
+"""
+
+from zonegw.database.listing import successor
+from zonegw.database.store import Txn
+from zonegw.records import Image
+
+_ROWS = b"withdrawal."
+
+
+def add(txn: Txn, uuid: str) -> None:
+    txn.put_row("meta", _ROWS + uuid.encode(), True)
+
+
+def remove(txn: Txn, uuid: str) -> None:
+    txn.delete("meta", _ROWS + uuid.encode())
+
+
+def has(txn: Txn, uuid: str) -> bool:
+    return txn.get("meta", _ROWS + uuid.encode()) is not None
+
+
+def uuids(txn: Txn) -> list[str]:
+    return [key.removeprefix(_ROWS).decode() for key, _ in txn.scan("meta", _ROWS, successor(_ROWS))]
+
+
+def applied(txn: Txn, image: Image) -> Image:
+    """Return the image as this zone's clients read it: deactivated if it is withdrawn."""
+    if image["status"] == "active" and has(txn, image["uuid"]):
+        return image | {"status": "deactivated"}
+    return image

@@ -128,7 +128,7 @@ async def _require_publishers(client: Client, report: DistributionReport, waited
     """Make the report incomplete if a rename from before the wait may still be pending in a publishing zone."""
     lags = report.get("publishers", {})
     if None in lags.values():
-        # Only the leader has the heartbeats. The overview of any other peer has them for the first zones.
+        # Only the leader has the heartbeats. The overview of any other peer has them for up to 500 zones.
         activity = (await client.request("GET", "overview"))["activity"]
         for row in activity["zones"] if activity else ():
             if row["zone"] in lags and row["report"]:

@@ -21,6 +21,7 @@ from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
 
+# With these verdicts, the predecessor's data must stay.
 _NEEDED = ("stands_in", "on_demand", "swap", "uploading")
 
 

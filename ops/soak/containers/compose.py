@@ -25,6 +25,7 @@ def follow_header(shell: Shell) -> None:
     for zone in ("ams", "fra"):
         shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
     shell.sh(f"{export}; {status}")
+    shell.sh("podman exec raftreg_ams_1 /usr/lib/raftreg/bin/python -c 'import cursive.signature_utils'")
     ams.upload()
     shell.sh("kill -KILL $(podman inspect --format {{.State.Pid}} raftreg_a_1)")
     shell.until("podman healthcheck run raftreg_a_1")

@@ -5,12 +5,12 @@ import json
 
 import pytest
 
-from ops.dev import browser, setup
+from ops.dev import browser
 from tests.harness.first_cluster import CHOSEN_PASSWORD, GATEWAYS, guided_cluster
 from tests.harness.horizon import ImagesPage, serve_horizon
 
 pytestmark = [
-    pytest.mark.needs("chromium", "curl", "glance", "haproxy", "horizon", "openssl", "openstack"),
+    pytest.mark.needs("chromium", "curl", "haproxy", "horizon", "openssl", "openstack"),
     pytest.mark.probes_ipv6,
     pytest.mark.release,
     pytest.mark.timeout(1800),
@@ -44,8 +44,6 @@ async def test_horizon_lists_uploads_edits_and_deletes_after_the_steps_of_the_gu
         origin = guide.real(f"http://{HORIZON}")
         guide.values["https://dashboard.example"] = origin
         guide.sh(". ./ams-openrc")
-        # Tests reach no package index. Set-up has unpacked the same package.
-        guide.path("/root/glance-files").symlink_to(setup.GLANCE.path)
         disk = guide.path("/root/first.raw")
 
         async with alice_in_horizon(guide, keystones["ams"], "legacy") as images:

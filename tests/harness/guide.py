@@ -16,7 +16,8 @@ before it did. Each machine keeps its variables and its working directory.
 | `scp`; `sudo`, `sudo -u USER`; `chown` | `cp`; the command itself; nothing |
 | `systemctl start`, `enable --now`, `restart`, `stop` | a process, as the unit in ops/deploy/systemd describes it |
 | `raftreg serve`, `zonegw serve`, a command in `waiting` | a process; the page goes on when that is ready |
-| `apt-get`, `apt`, `journalctl`, `python3 -m pip` | nothing: they are listed in `not_run` |
+| `apt-get`, `apt`, `journalctl` | nothing: they are listed in `not_run` |
+| `python3 -m pip` | the command itself, with the machine's network |
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from chaos.cluster import environment
 from chaos.cluster.processes import KILL_WAIT_S, Process, wait_until
 from ops.dev import setup
 from ops.dev.guide_pages import ADDRESS, PAGES, Block, blocks_of, commands_of
-from tests.harness import commands
+from tests.harness import commands, network
 
 __all__ = ["DEPLOY", "PAGES", "START_MAX_S", "Guide", "blocks_of", "commands_of"]
 
@@ -50,7 +51,7 @@ _EXAMPLE = re.compile(
     rf"(?:(?<![\w./}})-])|(?<=:-))(?:(?:(?:root@)?(?P<host>{ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
     rf"|(?P<shipped>/usr/share/raftreg)\b)|(?<![\w.])(?P<address>{ADDRESS}|127\.0\.0\.1|0\.0\.0\.0)\b"
 )
-_NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl|python3 -m pip) ")
+_NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl) ")
 _SYSTEMCTL = re.compile(r"(?:sudo )?systemctl (start|enable --now|restart|stop) ([^#]+)")
 _SHELL = """
 scp() { cp "$@"; }; sudo() { if [ "$1" = -u ]; then shift 2; fi; "$@"; }; chown() { :; }
@@ -126,6 +127,9 @@ class Guide:
                 self.commands.append(command)
                 if any(re.search(pattern, command) for pattern in self.patient):
                     self.until(command, on=machine)
+                elif command.startswith("python3 -m pip "):
+                    with network.installing_packages():
+                        self.sh(command, on=machine)
                 else:
                     self.sh(command, on=machine)
 

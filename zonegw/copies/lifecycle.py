@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
+from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.printing import printable
 from zonegw.blobs.keys import borrowed, is_borrowed, is_valid
 from zonegw.blobs.ledger import owners, prefetched_copies
@@ -15,7 +16,7 @@ from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
-from zonegw.database import former_names, prefetched, replicas, rotation
+from zonegw.database import former_names, key_users, prefetched, replicas, rotation
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -38,6 +39,7 @@ class DataLifecycle:
         self.prefetch = Prefetch(db, blobs, uplink)
         self._cached, self._predecessors = blobs.machine.cached, blobs.predecessors
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
+        self._deletes_keys = db.config.key_manager is not None
         self._on_replicated: list[Callable[[Image], None]] = []
 
     def on_replicated(self, listener: Callable[[Image], None]) -> None:
@@ -106,6 +108,8 @@ class DataLifecycle:
     def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
         """The registry's image with the copies of this zone that it lacks."""
         self._ask_about(txn, image)
+        if self._deletes_keys:
+            key_users.record(txn, image)
         image = prefetched.arriving(txn, image, self._zone)
         if (merged := self._unregistered.arriving(txn, image, in_new_epoch=in_new_epoch)) is not image:
             txn.after_commit(self._unseen.ask)
@@ -125,11 +129,14 @@ class DataLifecycle:
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)
+        if self._deletes_keys:
+            key_users.record(txn, image)  # it may have arrived before the key manager was set
         if image["home_zone"] == self._zone != by.get("zone") and (key := key_to_delete(image["properties"])):
             logger.warning(
                 "encryption key %.80s of image %s stays, unless the zone that deleted the image uses the same Barbican",
                 printable(key),
                 image["uuid"],
+                extra=STATE_CHANGE,
             )
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])

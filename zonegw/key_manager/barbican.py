@@ -116,11 +116,16 @@ class Barbican:
         headers = {**tokens.headers, **_VERSION, "Accept": accept}
         async with self._http().request(method, url, headers=headers, allow_redirects=False) as response:
             if response.status == 404:
+                await self._probe()  # with a wrong URL, every secret would seem missing
                 raise SecretNotFound("this zone's Barbican doesn't have it")
             if response.status == 401:
-                raise SecretRefused("Barbican doesn't accept the token")
+                raise SecretRefused(
+                    "Barbican doesn't accept the token: it has expired, or key_manager.url is another zone's Barbican"
+                )
             if response.status == 403:
-                raise SecretRefused("Barbican denies this user access to it")
+                raise SecretRefused(
+                    "Barbican denies this user access to it; its owner can run `openstack acl user add`"
+                )
             if response.status not in (200, 204):
                 raise ConnectionError(f"it responded with status {response.status}")
             return await whole_body(response)
@@ -143,7 +148,7 @@ class Barbican:
         """Request Barbican's list of versions, which needs no token. Raises Unavailable."""
         async with self._deadline(), self._http().get(f"{await self._root()}/", allow_redirects=False) as response:
             if response.status not in (200, 300):
-                raise ConnectionError(f"{response.url} responded with status {response.status}")
+                raise ConnectionError(f"{response.url} responded with status {response.status}; check key_manager.url")
             if b"key-manager" not in await whole_body(response):
                 raise ConnectionError(f"{response.url} is another service; check key_manager.url")
 

@@ -1,7 +1,7 @@
 """Deletes the key of an encrypted volume's image after the image, where Cinder has asked for that.
 
 A deleted key makes every copy of the data unreadable, so it is deleted only on positive evidence: the registry has the
-image's tombstone, every zone has removed its copy, and no other image of the project names the key. The deletion needs
+image's tombstone, every zone has removed its copy, and no other image has named the key. The deletion needs
 the client's token, which is never stored. So the work is kept in memory, and a key stays if the gateway stops first.
 """
 
@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 
 from raftreg.listeners.shares import has_share
 from raftreg.service.backoff import Backoff
+from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.printing import printable
 from zonegw.blobs.keys import is_borrowed
 from zonegw.blobs.ledger.trash import Trash
-from zonegw.database import listing, replicas
+from zonegw.database import key_users, listing, replicas
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
 from zonegw.images.images import Images, Request, is_uuid
 from zonegw.images.scan import images_in
@@ -124,6 +125,8 @@ class EncryptionKeys:
                 await self._check_unused(deletion)
                 await self._barbican.delete_key(deletion.key, deletion.tokens)
                 self._finish(deletion, "is deleted", logging.INFO)
+                with suppress(GatewayError), self._images.store.transaction() as txn:  # a leftover row does no harm
+                    key_users.forget(txn, deletion.key)
                 return
         except SecretNotFound:
             self._finish(deletion, "is not in this zone's Barbican; if another zone has it, it stays there")
@@ -151,11 +154,15 @@ class EncryptionKeys:
         return None
 
     async def _check_unused(self, deletion: _Deletion) -> None:
-        """Raise SecretRefused if another image of the project has the key, as an undeleted image does."""
+        """Raise SecretRefused if another image may need the key, even a deleted image whose data a zone retains."""
         await self._sync.feed.confirmed()
+        # `key_users` lacks pending creates, and images that have not changed since the key manager was set.
         async for image in images_in(self._images, [listing.owner_scope(deletion.tokens.project)]):
             if image["properties"].get(KEY_PROPERTY, "").lower() == deletion.key.lower():
                 raise SecretRefused(f"image {image['uuid']} has the same key")
+        for uuid in key_users.uuids(self._images.store.read(), deletion.key):
+            if uuid != deletion.image["uuid"]:
+                raise SecretRefused(f"image {uuid} has named the same key, and a zone may still have its data")
 
     def _finish(self, deletion: _Deletion, outcome: str, level: int = logging.WARNING) -> None:
         self._pending.remove(deletion)
@@ -163,4 +170,4 @@ class EncryptionKeys:
 
 
 def _log(key: str, image: Image, outcome: str, level: int = logging.WARNING) -> None:
-    logger.log(level, "encryption key %.80s of image %s %s", printable(key), image["uuid"], outcome)
+    logger.log(level, "encryption key %.80s of image %s %s", printable(key), image["uuid"], outcome, extra=STATE_CHANGE)

@@ -44,10 +44,11 @@ class Certificates:
             public_key = await self._public_key(secret_id, tokens)
             return SignatureCheck(signature=signature, public_key=public_key, refusal=None)
         except SecretNotFound:
-            refusal = (
-                f"Certificate not found with ID: {secret_id}. Store it in this zone's Barbican; if the ID is from "
-                "another zone, ask an operator to map it"
-            )
+            if secret_id == signature["certificate"]:
+                remedy = "Store it in this zone's Barbican; if the ID is from another zone, ask an operator to map it"
+            else:
+                remedy = f"This zone maps {signature['certificate']} to it: ask an operator to check that mapping"
+            refusal = f"Certificate not found with ID: {secret_id}. {remedy}"
         except SecretRefused as error:
             refusal = f"Unable to retrieve certificate with ID: {secret_id:.80}. The cause: {error}"
         return SignatureCheck(signature=signature, public_key=None, refusal=refusal)

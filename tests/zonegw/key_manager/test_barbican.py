@@ -15,6 +15,7 @@ import pytest
 from ops.dev.barbican import Barbican
 from ops.dev.glance import glance
 from ops.dev.keystone import ASK_S, PASSWORD, keystone
+from raftreg.service import logs
 from raftreg.service.settings import to_toml
 from tests.harness import ceph as cephs
 from tests.harness import private_ca
@@ -23,6 +24,7 @@ from tests.harness.group import group
 from tests.harness.signing import Signer
 from tests.harness.web_source import web_source
 from tests.zonegw.stores.both_sides import command
+from zonegw.database import key_users
 from zonegw.key_manager import barbican as barbican_client
 from zonegw.key_manager import encryption_keys
 from zonegw.records import CERTIFICATE_PROPERTY, KEY_PROPERTY
@@ -372,6 +374,12 @@ async def test_an_unavailable_barbican_is_a_retryable_error_and_shows_in_the_sta
         assert (await finished_task(zone, staged))["status"] == "success"
 
 
+async def test_the_url_of_another_service_is_not_blamed_on_the_tenant(site, tmp_path):
+    for url in (site.keystone.auth_url, f"{site.barbican.url}/v1/secrets"):
+        async with site.gateway(tmp_path, key_manager={"url": url}) as zone:
+            assert (await send(zone, "upload", site.signed, DATA))[:2] == (503, "queued")
+
+
 @pytest.mark.release
 async def test_status_and_deletion_recover_with_barbican(site, tmp_path, cluster, caplog, monkeypatch):
     monkeypatch.setattr(barbican_client, "PROBE_INTERVAL_S", 0.1)
@@ -411,6 +419,7 @@ async def test_a_key_is_deleted_with_its_image_through_a_follower(site, tmp_path
         await delete(follower, image)
         await logged(caplog, image, "is deleted")
         assert (site.has_key(image), site.has_key(unasked)) == (False, True)
+        assert key_users.uuids(peers["a"].gateway.store.read(), image[KEY_PROPERTY]) == []
 
 
 @pytest.mark.parametrize("user", ["alice", "demo-admin", "root", "static"])
@@ -441,6 +450,37 @@ async def test_a_key_stays_while_anything_may_use_it(site, tmp_path, cluster, cl
             assert site.has_key(image)
         await client.delete_image(twin["id"])
         await logged(caplog, twin, "stays")
+
+
+@pytest.mark.parametrize("change", ["delete", "new owner", "property removed"])
+async def test_a_key_stays_that_an_image_outside_the_project_s_list_may_need(
+    site, tmp_path, cluster, client, caplog, change
+):
+    shared = site.encrypted()
+    async with site.gateway(tmp_path / "fra", "[deletion]\ndelay_h = 1", registry=cluster) as zone:
+        first = await zone.create_active(b"disk", **shared)
+        await zone.drained()
+        if change == "delete":
+            await delete(zone, first)
+        elif change == "new owner":
+            await client.update_image(first["id"], set={"owner": "another"})
+        else:
+            assert await zone.patch(first, {"op": "remove", "path": f"/{KEY_PROPERTY}"}) == 200
+    async with site.gateway(tmp_path / "fra", registry=cluster) as zone:
+        second = await zone.create(**shared)
+        await zone.drained()
+        await delete(zone, second)
+        await logged(caplog, second, f"stays: image {first['id']} has named the same key")
+        assert site.has_key(first)
+
+
+async def test_the_log_names_every_key_of_many_deletes(site, tmp_path, caplog):
+    properties = site.encrypted()
+    async with site.gateway(tmp_path) as zone:
+        for _ in range(logs.LINES_MAX + 1):
+            await delete(zone, await zone.create(**properties), "static")
+    written = filter(logs.RepeatFilter().filter, caplog.records)
+    assert sum("encryption key" in record.getMessage() for record in written) == logs.LINES_MAX + 1
 
 
 async def test_a_key_stays_with_the_retained_data_of_this_zone(site, tmp_path, cluster, caplog):

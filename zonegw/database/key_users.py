@@ -1,0 +1,36 @@
+"""Records which images have named an encryption key, so that the key of a retained copy is never deleted.
+
+The catalogue forgets a deleted image, although another zone may retain its data. These rows outlast the image, and are
+removed only with the key.
+"""
+
+from raftreg.service.typed_values import keystone_form
+from zonegw.database.store import Txn
+from zonegw.records import KEY_PROPERTY, Image
+
+_ROWS = b"key_users."
+# Two images suffice to show that a key is shared.
+_USERS_MAX = 2
+
+
+def record(txn: Txn, image: Image) -> None:
+    """Remember that the image names its encryption key, if it has one."""
+    key = image["properties"].get(KEY_PROPERTY)
+    if key is None or keystone_form(key) is None:
+        return
+    users = uuids(txn, key)
+    if image["uuid"] not in users and len(users) < _USERS_MAX:
+        txn.put_row("meta", _row_key(key), [*users, image["uuid"]])
+
+
+def uuids(txn: Txn, key: str) -> list[str]:
+    """Return the UUIDs of the first images that have named the key."""
+    return txn.row("meta", _row_key(key)) or []
+
+
+def forget(txn: Txn, key: str) -> None:
+    txn.delete("meta", _row_key(key))
+
+
+def _row_key(key: str) -> bytes:
+    return _ROWS + bytes.fromhex(keystone_form(key) or "")

@@ -8,9 +8,11 @@ import subprocess
 from types import SimpleNamespace
 
 import aiohttp
+import pytest
 import zstandard
 
 from chaos.cluster.tcp_proxy import Link
+from raftreg.client.known_endpoints import KnownEndpoints
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
@@ -272,6 +274,8 @@ async def recovery_site(
     """`has_group`, `store` and the `options` for `settings` are of ams."""
     more = "deduplicate = true\n" * deduplicates
     async with contextlib.AsyncExitStack() as stack:
+        # A restored registry announces its own address, by which a zone would bypass the uplink that a test cuts.
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(KnownEndpoints, "learn", lambda _self, _text: False)
         cluster = await stack.enter_async_context(registry(directory, peers, level=level))
         connector = aiohttp.TCPConnector(force_close=True)
         http = await stack.enter_async_context(

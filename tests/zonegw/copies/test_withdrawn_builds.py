@@ -5,7 +5,6 @@ import random
 
 import pytest
 
-from raftreg.client.known_endpoints import KnownEndpoints
 from tests.harness.base_images import NAME, PINS, edge_site
 from tests.harness.registry import until
 from tests.harness.seeds import SEED
@@ -23,12 +22,6 @@ ZONES = {
 FAULTS = ("none", "partition", "resync", "restore", "restore in a partition")
 # What the publisher does to an old build. Each name has one of these ends in each round.
 ENDS = ((), ("hide",), ("delete",), ("deactivate",), ("private",), ("deactivate", "delete"), ("private", "delete"))
-
-
-@pytest.fixture(autouse=True)
-def only_configured_endpoints(monkeypatch):
-    """A restored registry announces its own address, by which the edge would bypass the link that a test cuts."""
-    monkeypatch.setattr(KnownEndpoints, "learn", lambda _self, _text: False)
 
 
 class Publisher:

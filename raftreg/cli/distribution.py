@@ -181,7 +181,9 @@ def _summary(report: DistributionReport) -> Iterator[str]:
             f"Not checked: {counted(report['left_out'], 'base image')} beyond the newest {IMAGES_MAX:,}. Hide old "
             "builds, or name images or zones."
         )
-    if images:
+    if uploading and report.get("publishers"):
+        yield "Not complete: a name may still move to another build."
+    elif images:
         complete, total = sum(image["complete"] for image in images), len(images) + len(uploading) + report["left_out"]
         yield f"Complete: {complete:,} of {counted(total, 'base image')}."
     elif not report["absent"]:

@@ -150,8 +150,13 @@ def test_octavia_gets_an_image_with_data_in_a_partitioned_zone(tmp_path: Path) -
         guide.sh(f"export OS_AUTH_TYPE=admin_token OS_TOKEN=$TOKEN OS_ENDPOINT=http://{AMS}:9292/v2", on=AMS)
         guide.sh("echo copied >amphora.raw", on=AMS)
         guide.run("regions.md", "Octavia's images")
-        create = "openstack image create --private --disk-format raw --file amphora.raw --tag amphora-ams -f json newer"
-        newer = json.loads(guide.sh(create, on=AMS))
+
+        # A newer build can't be copied, so the recipe must end without tagging it.
+        guide.sh("systemctl stop zonegw", on=FRA)
+        with pytest.raises(AssertionError, match="ended with 1:\nfalse"):
+            guide.run("regions.md", "Octavia's images")
+        guide.sh("systemctl start zonegw", on=FRA)
+        newer = json.loads(guide.sh("openstack image show -f json $BUILD", on=AMS))
         images = f"http://{FRA}:9292/v2/images"
         guide.until(f"{CURL} {images}/{newer['id']} | jq -e '.status == \"active\"'", on=FRA)
         guide.sh("systemctl stop zonegw", on=AMS)

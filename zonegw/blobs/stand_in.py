@@ -3,11 +3,15 @@
 `decide` is a pure function. Clients' reads, the status and the zone's report to the registry all use its verdict.
 """
 
+import re
 from typing import NamedTuple
 
 from raftreg.service.public_images import BEFORE_DATA, Verdict, architecture
 from zonegw.database.former_names import FormerName
 from zonegw.records import Image
+
+# What a swap appends to a name: a date or version, "old" or "new". Other words mark another image, or an end of life.
+_BUILD_SUFFIX = re.compile(r"[ ._(-]+(v?[0-9][^ ]*|old|new)\)?", re.IGNORECASE)
 
 
 class Former(NamedTuple):
@@ -85,11 +89,10 @@ def swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None
     partners = []
     for rival in rivals:
         image = rival.image
-        suffix = (image["name"] or "").removeprefix(name)
-        if not suffix and (_is_build(former, rival) or image["owner"] != former.row["owner"]):
+        if image["name"] == name and (_is_build(former, rival) or image["owner"] != former.row["owner"]):
             return None
         is_other = image["uuid"] != former.row["uuid"] and image["home_zone"] != zone
-        if _is_build(former, rival) and is_other and image["status"] == "active" and not suffix[0].isalnum():
+        if _is_build(former, rival) and is_other and image["status"] == "active" and _has_build_suffix(image, name):
             partners.append(image)
     return max(partners, key=lambda image: image["created_at"], default=None)
 
@@ -102,8 +105,14 @@ def _is_build(former: Former, rival: Rival) -> bool:
 
 
 def _is_just_renamed(former: Former) -> bool:
-    """Whether a recent rename, and nothing else, has taken the name from the image."""
+    """Whether the first rename of a swap, and nothing else, has just taken the name from the image."""
     row, image = former.row, former.image
     if image is None or "deleted" in row or image["visibility"] != "public" or image["os_hidden"]:
         return False
-    return row["is_recent"] and image["name"] != row["name"]
+    return row["is_recent"] and _has_build_suffix(image, row["name"])
+
+
+def _has_build_suffix(image: Image, name: str) -> bool:
+    """Whether the image is named as a build of `name`, as "Debian 12 (20260101)" is of "Debian 12"."""
+    own_name = image["name"] or ""
+    return own_name.startswith(name) and _BUILD_SUFFIX.fullmatch(own_name, len(name)) is not None

@@ -38,6 +38,8 @@ Deactivate an image for the clients of this zone only. This also works during a 
 
 Tenants can't boot or download the image, and it doesn't stand in for a newer build. Its data stay. The withdrawal lasts
 until --undo, and `zonegw status` lists it. A group of gateways needs feature level 7.
+
+If the image is the current build of its name, no predecessor stands in for it: tenants must choose another image.
 """
 _RISK = "an image that another zone has protected meanwhile reappears without its data"
 

@@ -13,9 +13,9 @@ def image(uuid, name, **attributes):
     return {"uuid": uuid, "name": name, "owner": "ops", "home_zone": "fra", "created_at": 1} | offered | attributes
 
 
-def former(*, is_recent=True, **attributes):
+def former(name=f"{NAME} (1)", *, is_recent=True, **attributes):
     row = {"uuid": "old", "name": NAME, "owner": "ops", "is_recent": is_recent}
-    return Former(row, image("old", f"{NAME} (1)", **attributes), is_allowed=True, is_held=True, is_awaited=True)
+    return Former(row, image("old", name, **attributes), is_allowed=True, is_held=True, is_awaited=True)
 
 
 def rival(name=NAME, *, is_held=False, **attributes):
@@ -49,6 +49,10 @@ CASES = {
     "it is renamed and hidden": (former(os_hidden=True), [DATED], "no_successor"),
     "the dated build is queued": (OLD, [rival(f"{NAME} (2)", status="queued")], "no_successor"),
     "the dated build is for ARM": (OLD, [rival(f"{NAME} (2)", properties=ARM)], "no_successor"),
+    "another image has a similar name": (OLD, [rival(f"{NAME} minimal")], "no_successor"),
+    "it is retired beside its dated builds": (former(f"{NAME} (end of life)"), [DATED], "no_successor"),
+    "it gets an unrelated name": (former("retired"), [DATED], "no_successor"),
+    "old and new are swapped": (former(f"{NAME}-old"), [rival(f"{NAME}-new")], "swap"),
     "a name is merely longer": (OLD, [rival(f"{NAME}0")], "no_successor"),
 }
 

@@ -419,7 +419,7 @@ async def test_a_key_is_deleted_with_its_image_through_a_follower(site, tmp_path
         await delete(follower, image)
         await logged(caplog, image, "is deleted")
         assert (site.has_key(image), site.has_key(unasked)) == (False, True)
-        assert key_users.uuids(peers["a"].gateway.store.read(), image[KEY_PROPERTY]) == []
+        assert key_users.uuids(peers.gateway("a").roles.current.store.read(), image[KEY_PROPERTY]) == []
 
 
 @pytest.mark.parametrize("user", ["alice", "demo-admin", "root", "static"])

@@ -13,6 +13,8 @@ pytestmark = pytest.mark.slow
 
 # These build the package and earlier releases, make up requests or data, or measure. No site has them.
 TOOLS = {"dpkg", "dpkg-deb", "git", "linux guest", "schemathesis", "wrk"}
+# Horizon takes minutes to install and start. The gate of every change tests the requests that it depends on.
+ONLY_FOR_RELEASES = {"horizon"}
 COLLECT = """
 import json, sys, pytest
 from tests.harness import needs
@@ -35,7 +37,7 @@ def collected(tmp_path_factory):
 
 def test_whatever_tests_need_is_used_in_the_gate(collected):
     in_gate = {need for _, is_in_gate, needs in collected if is_in_gate for need in needs}
-    assert {need for _, _, needs in collected for need in needs} - in_gate <= TOOLS
+    assert {need for _, _, needs in collected for need in needs} - in_gate <= TOOLS | ONLY_FOR_RELEASES
 
 
 @pytest.mark.parametrize("heading", ["guarantee", "real service"])

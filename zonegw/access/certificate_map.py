@@ -19,19 +19,19 @@ class CertificateMap(IdMap):
     """Translates the property that names an image's signing certificate."""
 
     def shown(self, image: Image) -> Image:
-        """Return the image with the local ID. It is the same object if that changes nothing."""
+        """Translate an image's certificate ID to this zone's ID. Return the same object if nothing changes."""
         if self._outward and (local := self._outward.get(image["properties"].get(CERTIFICATE_PROPERTY))):
             return image | {"properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
         return image
 
     def taken(self, properties: dict[str, Any]) -> dict[str, Any]:
-        """Return the unchecked properties of a new image with the catalogue's ID."""
+        """Translate the certificate ID in a new image's unvalidated properties to the catalogue's ID."""
         if not isinstance(sent := properties.get(CERTIFICATE_PROPERTY), str):
             return properties
         return properties | {CERTIFICATE_PROPERTY: self.inward(sent)}
 
     def taken_update(self, values: dict[str, Any], image: Image) -> dict[str, Any]:
-        """Return the unchecked values that an update of `image` sets, with the catalogue's ID.
+        """Translate the certificate ID in an unvalidated update of `image` to the catalogue's ID.
 
         A client that writes back what it has read leaves the stored ID as it is, even if the map is wrong."""
         if not isinstance(sent := values.get(_IN_UPDATE), str):
@@ -40,5 +40,5 @@ class CertificateMap(IdMap):
         return values | {_IN_UPDATE: stored if sent == self.outward(stored) else self.inward(sent)}
 
     def query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return the parameters of a list with the catalogue's ID."""
+        """Translate the certificate ID in a client's list filters to the catalogue's ID."""
         return [(name, self.inward(value) if name in _FILTERS else value) for name, value in pairs]

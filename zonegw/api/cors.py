@@ -14,12 +14,12 @@ _REQUESTED_METHOD = "Access-Control-Request-Method"
 
 
 def is_preflight(request: web.Request) -> bool:
-    """Whether an OPTIONS request is a browser's question whether a page may send a request. It carries no token."""
+    """Whether an OPTIONS request is a CORS preflight, which browsers send without a token."""
     return "Origin" in request.headers and _REQUESTED_METHOD in request.headers
 
 
 class Cors:
-    """The headers by which a browser learns what a page may do."""
+    """Applies the [cors] settings: responds to preflight requests, and adds CORS headers to responses."""
 
     def __init__(self, rules: CorsRules) -> None:
         self._rules = rules

@@ -85,7 +85,7 @@ class Predecessors:
         return self.is_stored(txn, image) or self._cache.has(image["locations"])
 
     def rollouts(self, txn: Txn) -> list[Rollout]:
-        """Return the names that have lately moved, each with the decision on its predecessor."""
+        """Decide for each recently replaced build of a public image whether it stands in for its successor."""
         groups = defaultdict[object, list[Former]](list)
         for row in sorted(former_names.rows(txn), key=lambda row: -row["revision"]):
             with skipped("a former name"):

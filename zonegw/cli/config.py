@@ -57,7 +57,7 @@ def _check(arguments: argparse.Namespace) -> int:
 
 
 def _understood(chosen: Config) -> Iterator[str]:
-    """Yield the maps of IDs and the quotas in words."""
+    """Describe the configured ID mappings and quotas, so that the operator can check how they were read."""
     for local, shared in chosen.auth.projects.items():
         yield f"project {local} of this zone is {shared} in the catalogue"
     if chosen.key_manager is not None:

@@ -20,9 +20,9 @@ class KeyManagerConfig:
     url: Url | None = None
     """URL of Barbican; default: the `key-manager` endpoint in Keystone's service catalogue."""
     region: Text | None = None
-    """Region of that endpoint. It is required if the service catalogue has a Barbican in several regions."""
+    """Region in which to look up Barbican without `url`. Required if Keystone lists Barbicans in several regions."""
     interface: Literal["public", "internal", "admin"] = "public"
-    """Interface of that endpoint."""
+    """Interface of the endpoint to look up in Keystone's service catalogue without `url`."""
     ca_file: ExistingFile | None = None
     """Certificate authority of a private Barbican."""
     wait_max_s: Amount = 10

@@ -16,7 +16,7 @@ from zonegw.records import Image, Location, Signature, signature_in
 
 
 class Adopt(Step[Signature | None]):
-    """Gives the object to the image.
+    """Activates a queued image with an object that is already in a data store.
 
     With `verifies_signature`, an image with a signature other than `verified` is not changed. The result is then that
     signature: the caller verifies it, and repeats the step."""

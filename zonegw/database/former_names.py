@@ -91,7 +91,7 @@ def namesakes(txn: Txn, find: Find, name: str) -> Iterator[Image]:
 
 
 def with_suffix(txn: Txn, find: Find, name: str) -> Iterator[Image]:
-    """Return the public images whose names begin with `name`, and are longer."""
+    """Find the candidates for a swap of names: the public images that are called `name` plus a suffix."""
     similar = _by_name(txn, find, listing.text_value(name)[:-1], _SUFFIXED_MAX)
     return (image for image in similar if image["name"] != name and (image["name"] or "").startswith(name))
 

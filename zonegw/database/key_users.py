@@ -14,7 +14,7 @@ _USERS_MAX = 2
 
 
 def record(txn: Txn, image: Image) -> None:
-    """Remember that the image names its encryption key, if it has one."""
+    """Record the image as a user of its encryption key, so that deleting another image doesn't delete that key."""
     key = image["properties"].get(KEY_PROPERTY)
     if key is None or keystone_form(key) is None:
         return
@@ -24,7 +24,7 @@ def record(txn: Txn, image: Image) -> None:
 
 
 def uuids(txn: Txn, key: str) -> list[str]:
-    """Return the UUIDs of the first images that have named the key."""
+    """Return the UUIDs of up to two images, live or deleted, that have used this encryption key."""
     return txn.row("meta", _row_key(key)) or []
 
 

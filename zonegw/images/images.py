@@ -201,7 +201,7 @@ class Images:
         return self.certificate_ids.shown(self.projects.shown(image))
 
     def catalogue_query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return the parameters of a client's list with the catalogue's IDs of owner and certificate."""
+        """Translate the local project and certificate IDs in a client's list filters to the catalogue's IDs."""
         return self.certificate_ids.query(self.projects.query(pairs))
 
     def present(self, image: Image) -> Image:

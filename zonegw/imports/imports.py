@@ -160,7 +160,7 @@ class Imports:
         return None
 
     def _unread_signature(self, step: StartImport) -> Signature | None:
-        """Return the image's signature, unless the step has read its certificate."""
+        """Return the signature whose certificate must still be fetched before the import can begin, if any."""
         image = self._images.find(self._images.store.read(), step.request.who, step.uuid)
         signature = signature_in(image["properties"])
         return None if step.check and step.check["signature"] == signature else signature

@@ -102,7 +102,7 @@ class EncryptionKeys:
             self._wake.set()
 
     async def run(self) -> None:
-        """Attempt each pending deletion when it is due. Runs until cancelled."""
+        """Delete the encryption keys of deleted images once no copy needs them. Runs until cancelled."""
         clock = asyncio.get_running_loop().time
         try:
             while True:
@@ -117,7 +117,7 @@ class EncryptionKeys:
                 self._finish(deletion, "stays: this gateway has stopped, or is no longer the leader")
 
     async def _attempt(self, deletion: _Deletion) -> None:
-        """Delete the key, give it up, or schedule the next attempt."""
+        """Try to delete an encryption key. If that is not possible yet, schedule a retry or log why the key stays."""
         assert self._barbican is not None
         try:
             obstacle = await self._remaining_copies(deletion.image)

@@ -37,8 +37,9 @@ class Certificates:
         self.is_enabled = barbican is not None
 
     async def check_for(self, signature: Signature, tokens: ClientTokens | None) -> SignatureCheck:
-        """Read a signature's certificate with the client's rights. Raises Unavailable; other failures become the
-        `refusal` of the result."""
+        """Fetch the public key that verifies a signature from Barbican, with the client's rights.
+
+        Raises Unavailable. Any other failure is returned in the result's `refusal`."""
         secret_id = self._ids.outward(signature["certificate"])
         try:
             public_key = await self._public_key(secret_id, tokens)

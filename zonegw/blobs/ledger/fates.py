@@ -29,7 +29,7 @@ def note_undeleted(txn: Txn, number: int, uuid: str) -> None:
 
 
 def undeleted_as(txn: Txn, row_key: bytes) -> str | None:
-    """Return the UUID of the image for which a row of `confirmations` waits."""
+    """Return the UUID of the undeleted image that the registry must have before this delete is confirmed."""
     uuid: str | None = txn.row("meta", _UNDELETED + row_key)
     return uuid
 

@@ -18,6 +18,7 @@ from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s
 from raftreg.service.public_images import LEVEL
 from raftreg.state import distribution, holdings, queries
+from raftreg.state.schema import DistributionReport
 from raftreg.state.values import IDENTIFIER_CHARS_MAX
 
 
@@ -65,6 +66,7 @@ class Distribution(Handlers):
                 try:
                     next(steps)
                 except StopIteration as end:
+                    _separate_withdrawals(end.value)
                     publishers = {zone: write_lag_s(*context.leases.heard(zone)) for zone in end.value["publishers"]}
                     return context.answer(request, end.value | {"publishers": publishers})
                 await asyncio.sleep(time.thread_time() - began_s)
@@ -99,3 +101,10 @@ class Distribution(Handlers):
         if holdings.read(view, zone[: IDENTIFIER_CHARS_MAX + 1]) == body.holdings | {"epoch": context.epoch}:
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "report_holdings", "zone": zone, "holdings": body.holdings})
+
+
+def _separate_withdrawals(report: DistributionReport) -> None:
+    """Move the reason `withdrawn` to a field of its own, since the command of 0.4.0 fails on an unknown reason."""
+    for image in report["images"]:
+        if zones := image["lacking"].pop("withdrawn", None):
+            image["withdrawn"] = zones

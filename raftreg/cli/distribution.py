@@ -157,6 +157,8 @@ def _print(report: DistributionReport) -> None:
             for reason, zones in image["lacking"].items():
                 remedy = f"; {_REMEDIES[reason]}" if reason in _REMEDIES else ""
                 print(f"  {_listed(zones)}: {REASONS[reason]}{remedy}")
+            if "withdrawn" in image:
+                print(f"  {_listed(image['withdrawn'])}: {REASONS['withdrawn']}; {_REMEDIES['withdrawn']}")
             verdicts = image.get("verdicts", {})
             for verdict, zones in verdicts.items():
                 print(f"  In {_listed(zones)}, its predecessor {VERDICTS[verdict]}.")

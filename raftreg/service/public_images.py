@@ -7,7 +7,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 LEVEL = 6
 """The feature level from which the registry takes prefetched copies and holdings."""
 VERDICTS_LEVEL = 7
-"""The feature level from which holdings have verdicts, and all gateways know withdrawn images."""
+"""The feature level from which holdings have verdicts and the reason `withdrawn`."""
 LOCATIONS_MAX = 64
 """A prefetched copy is registered only while its image has fewer locations. Each one costs every zone a change in the
 changefeed, and the other half of the 128 stays for `copy-image` and replication rules."""

@@ -37,7 +37,7 @@ _WITHDRAW = """\
 Deactivate an image for the clients of this zone only. This also works during a partition.
 
 Tenants can't boot or download the image, and it doesn't stand in for a newer build. Its data stay. The withdrawal lasts
-until --undo, and `zonegw status` lists it. A group of gateways needs feature level 7.
+until --undo, and `zonegw status` lists it. In a group, the command fails if a gateway may still serve the image.
 
 If the image is the current build of its name, no predecessor stands in for it: tenants must choose another image.
 """

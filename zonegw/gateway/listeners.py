@@ -45,7 +45,7 @@ from zonegw.operators.quarantine import QuarantineHandlers
 from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
-from zonegw.operators.withdrawals import WithdrawalHandlers
+from zonegw.operators.withdrawals import OtherGateways, WithdrawalHandlers
 from zonegw.takeover.zone import Zone
 
 # One header of a request: Keystone's tokens can have several KB.
@@ -103,7 +103,7 @@ class Listeners:
         blobs, copies = role.blobs, role.copies
         return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders).routes()
 
-    def operator_routes(self, role: Role) -> Routes:
+    def operator_routes(self, role: Role, others: OtherGateways | None = None) -> Routes:
         store, db, blobs, sync, garbage = role.store, role.db, role.blobs, role.sync, role.blobs.ledger.garbage
         wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
         nouns: list[Handlers] = [
@@ -113,7 +113,7 @@ class Listeners:
             ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
             CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies),
             DataHandlers(role.images, blobs, role.data, role.uplink),
-            WithdrawalHandlers(role.db, role.copies.prefetch),
+            WithdrawalHandlers(role.db, role.copies.prefetch, others),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]
 

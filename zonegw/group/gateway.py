@@ -126,7 +126,7 @@ class GroupGateway:
         images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
         zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
         operators = Surface(
-            "/operators", lambda role: listeners.operator_routes(role) + self._control.routes(),
+            "/operators", lambda role: listeners.operator_routes(role, self.peers) + self._control.routes(),
             routing.kind_for_operators,
         )  # fmt: skip
         await listeners.start(

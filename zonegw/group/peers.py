@@ -34,6 +34,8 @@ from zonegw.http_client.answers import whole_body
 SETTINGS_PATH = "/settings"
 # Among the settings of a release that keeps uploads where they arrive (`zonegw.group.leader`).
 TAKES_STEPS = "steps"
+# Among the settings of a release that refuses withdrawn images (`zonegw.database.withdrawals`).
+ENFORCES_WITHDRAWALS = "withdrawals"
 # Between two probes; shorter while a gateway has not answered one.
 _PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
 # A link that breaks on a busy machine is back within this time.
@@ -201,6 +203,12 @@ class Peers:
     def all_take_steps(self) -> bool:
         """Whether no connected gateway may have release 922449c."""
         return all(map(self.takes_steps.get, self.linked()))
+
+    async def find_unaware_of_withdrawals(self) -> list[str]:
+        """Return the other gateways that may serve a withdrawn image, because they are unreachable or too old."""
+        await asyncio.gather(*map(self._probe, self.linked()))
+        aware = {name for name in self.linked() if ENFORCES_WITHDRAWALS in self._settings.get(name, ())}
+        return sorted(set(self.others()) - aware)
 
     # Whether their APIs answer. The log may pass although an address is wrong, or a port is closed.
 

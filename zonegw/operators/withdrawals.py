@@ -1,24 +1,31 @@
 """Operator socket: withdraw an image in this zone only."""
 
+from typing import Protocol
 from uuid import UUID
 
 from aiohttp import web
 
-from raftreg.service.public_images import VERDICTS_LEVEL
 from zonegw.copies.prefetch import Prefetch
-from zonegw.database import former_names, level, withdrawals
+from zonegw.database import former_names, withdrawals
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, Conflict, NotFound
 from zonegw.operators.app import json_object, json_response
 
 
+class OtherGateways(Protocol):
+    """Tells which other gateways of a group may still serve a withdrawn image."""
+
+    async def find_unaware_of_withdrawals(self) -> list[str]: ...
+
+
 class WithdrawalHandlers:
     """Handlers of /data/withdrawals."""
 
-    def __init__(self, db: Database, prefetch: Prefetch) -> None:
+    def __init__(self, db: Database, prefetch: Prefetch, others: OtherGateways | None) -> None:
         self._db = db
         self._prefetch = prefetch
+        self._others = others
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post("/data/withdrawals", self.change)]
@@ -41,13 +48,13 @@ class WithdrawalHandlers:
                 raise NotFound(f"image {uuid} is not withdrawn in this zone")
             txn.after_commit(self._prefetch.scan)
         await self._db.store.durable()
+        if is_withdrawn and self._others and (unaware := await self._others.find_unaware_of_withdrawals()):
+            raise Conflict(
+                f"the withdrawal is stored, but these gateways may still serve the image: {', '.join(unaware)}. "
+                "They are unreachable or older than release 0.5.0: stop, reconnect or upgrade them"
+            )
         return json_response({"image": uuid, "withdrawn": is_withdrawn})
 
     def _check_withdrawable(self, txn: Txn, uuid: str) -> None:
         if not (self._db.catalogue.is_used(txn, uuid) or former_names.rows(txn, uuid)):
             raise NotFound(f"this zone knows no image {uuid}")
-        if self._db.config.group is not None and level.in_force(txn) < VERDICTS_LEVEL:
-            raise Conflict(
-                f"a group needs feature level {VERDICTS_LEVEL} for this, since an older gateway would still serve the "
-                "image: run `raftreg level raise`, or remove the zone's copy with `zonegw data remove`"
-            )

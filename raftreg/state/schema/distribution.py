@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from raftreg.service.public_images import Verdict, Why
 
@@ -28,6 +28,7 @@ class ImageDistribution(TypedDict):
     zones: int
     held: SomeZones
     lacking: dict[LackReason, SomeZones]
+    withdrawn: NotRequired[SomeZones]  # in the API, this reason is not in `lacking`
     predecessor: SomeZones
     verdicts: dict[Verdict, SomeZones]
     equal_name: bool

@@ -185,6 +185,10 @@ async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tm
             await edge.restore("backup")
         await assert_not_served(edge, *uuids)
         await reported(edge, "ams: the zone's operator has withdrawn it")
+        async with edge.registry.cluster.client() as client:
+            (shown,) = (await client.distribution([current["id"]]))["images"]
+        # The command of 0.4.0 fails on a reason that it doesn't know.
+        assert (shown["lacking"], shown["withdrawn"]["names"], shown["complete"]) == ({}, ["ams"], False)
         assert (await edge.fra.clients.get(current["self"]))["status"] == "active"
         assert await edge.ams.clients.status("POST", f"{current['self']}/actions/reactivate", user="root") == 409
         await edge.ams.zonegw("data", "withdraw", "--undo", current["id"])
@@ -192,14 +196,22 @@ async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tm
 
 
 @pytest.mark.release
-async def test_a_withdrawal_that_may_have_no_effect_is_refused(tmp_path):
+async def test_a_withdrawal_that_may_have_no_effect_fails(tmp_path, monkeypatch):
     async with edge_site(tmp_path, has_group=True, level=6) as edge:
         image = await edge.publish()
         for arguments, error in (
             ([NAME], "is not a UUID"),
             (["0b1c2d3e-0000-4000-8000-00000000000a"], "knows no image"),
             (["--undo", image["id"]], "is not withdrawn"),
-            ([image["id"]], "needs feature level 7"),
         ):
             command = ["data", "withdraw", *arguments, "--config", edge.ams.home / "zonegw.toml"]
             assert error in await output(zonegw_command.main, command, 1)
+
+        command = ["data", "withdraw", image["id"], "--config", edge.ams.home / "zonegw.toml"]
+        with monkeypatch.context() as as_older_release:
+            as_older_release.setattr("zonegw.group.app.ENFORCES_WITHDRAWALS", "unknown to it")
+            assert "may still serve the image: b, c." in await output(zonegw_command.main, command, 1)
+        await assert_not_served(edge, image["id"])
+        assert "is withdrawn" in await output(zonegw_command.main, command, 0)
+        await edge.ams.group.crash("c")
+        assert "may still serve the image: c." in await output(zonegw_command.main, command, 1)

@@ -52,10 +52,14 @@ async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvide
     """Ask each gateway of a group by itself, without the balancer."""
     cluster, group = site.cluster, site.cluster.groups[zone]
     found: GroupEvidence = {
-        "zone": zone, "gateway": group.gateway, "listings": {}, "downloads": {}, "sessions_lost": 0,
+        "zone": zone,
+        "gateway": group.gateway,
+        "listings": {},
+        "downloads": {},
+        "sessions_lost": 0,
         "files": await asyncio.to_thread(_settled_files, group, zone, registry, cluster.shared_dir),
         "parked": await asyncio.to_thread(cluster.parked_at, group.gateway),
-    }  # fmt: skip
+    }
 
     async def ask(peer: str) -> None:
         async with ImagesApi(replace(cluster.zones[zone], url=group.url(peer))) as api:

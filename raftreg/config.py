@@ -94,13 +94,21 @@ class Timing:
 
     def __post_init__(self) -> None:
         require(
-            (self.heartbeat_s * 3 < self.raft_min_timeout_s, "timing.heartbeat_s must be less than a third of "
-             f"timing.raft_min_timeout_s ({self.raft_min_timeout_s}), not {self.heartbeat_s}"),
-            (self.raft_min_timeout_s < self.raft_max_timeout_s, "timing.raft_min_timeout_s must be less than "
-             f"timing.raft_max_timeout_s ({self.raft_max_timeout_s}), not {self.raft_min_timeout_s}"),
-            (self.tick_s <= self.heartbeat_s, f"timing.tick_s must be at most timing.heartbeat_s ({self.heartbeat_s}), "
-             f"not {self.tick_s}"),
-        )  # fmt: skip
+            (
+                self.heartbeat_s * 3 < self.raft_min_timeout_s,
+                "timing.heartbeat_s must be less than a third of "
+                f"timing.raft_min_timeout_s ({self.raft_min_timeout_s}), not {self.heartbeat_s}",
+            ),
+            (
+                self.raft_min_timeout_s < self.raft_max_timeout_s,
+                "timing.raft_min_timeout_s must be less than "
+                f"timing.raft_max_timeout_s ({self.raft_max_timeout_s}), not {self.raft_min_timeout_s}",
+            ),
+            (
+                self.tick_s <= self.heartbeat_s,
+                f"timing.tick_s must be at most timing.heartbeat_s ({self.heartbeat_s}), not {self.tick_s}",
+            ),
+        )
 
 
 @dataclass(frozen=True)
@@ -239,9 +247,14 @@ class Limits(ListenerLimits):
     idempotency_key_bytes_max: Count = 128
     """Length of an idempotency key."""
     idempotency_retention_h: Annotated[
-        float, Meta(gt=0, le=IDEMPOTENCY_RETENTION_MAX_H, description=f"a number above 0 and up to "
-        f"{IDEMPOTENCY_RETENTION_MAX_H:g}, since the registry forgets the results of older keys")
-    ] = 24.0  # fmt: skip
+        float,
+        Meta(
+            gt=0,
+            le=IDEMPOTENCY_RETENTION_MAX_H,
+            description=f"a number above 0 and up to "
+            f"{IDEMPOTENCY_RETENTION_MAX_H:g}, since the registry forgets the results of older keys",
+        ),
+    ] = 24.0
     """Age at which an idempotency key that carries its time is refused, so that it is never applied twice."""
     forward_grace_s: Amount = 0.5
     """How long a follower waits for the leader's response beyond the deadline that it forwarded."""
@@ -311,8 +324,11 @@ class Limits(ListenerLimits):
         shares = {1: "", 2: "half of ", 3: "a third of "}
         require(
             *(
-                (getattr(self, name) * times <= getattr(self, bound), f"limits.{name} ({getattr(self, name)}) must be "
-                 f"at most {shares[times]}limits.{bound} ({getattr(self, bound)})")
+                (
+                    getattr(self, name) * times <= getattr(self, bound),
+                    f"limits.{name} ({getattr(self, name)}) must be "
+                    f"at most {shares[times]}limits.{bound} ({getattr(self, bound)})",
+                )
                 for name, times, bound in (
                     ("snapshot_chunk_bytes", 2, "frame_bytes_max"),
                     ("log_keep_bytes", 3, "log_serving_bytes_max"),  # the log stays at twice the kept size
@@ -325,12 +341,16 @@ class Limits(ListenerLimits):
                     ("feed_heartbeat_s", 1, "feed_heartbeat_max_s"),
                 )
             ),
-            (self.entry_bytes_max < ENTRY_BYTES_MAX,
-             f"limits.entry_bytes_max must be less than {ENTRY_BYTES_MAX}, not {self.entry_bytes_max}"),
-            (APPEND_BATCH_BYTES + 2 * self.entry_bytes_max <= self.frame_bytes_max,
-             f"limits.frame_bytes_max must be at least {APPEND_BATCH_BYTES + 2 * self.entry_bytes_max}, a batch of log "
-             f"and two entries, not {self.frame_bytes_max}"),
-        )  # fmt: skip
+            (
+                self.entry_bytes_max < ENTRY_BYTES_MAX,
+                f"limits.entry_bytes_max must be less than {ENTRY_BYTES_MAX}, not {self.entry_bytes_max}",
+            ),
+            (
+                APPEND_BATCH_BYTES + 2 * self.entry_bytes_max <= self.frame_bytes_max,
+                f"limits.frame_bytes_max must be at least {APPEND_BATCH_BYTES + 2 * self.entry_bytes_max}, a batch of log "
+                f"and two entries, not {self.frame_bytes_max}",
+            ),
+        )
 
 
 @dataclass(frozen=True)
@@ -436,24 +456,36 @@ class PeerConfig:
     def __post_init__(self) -> None:
         known, scheme = ", ".join(self.cluster_peers), "https://" if self.api_tls else "http://"
         rules = [
-            (not (self.observer and self.name in self.raft_peers),
-             f"name {self.name!r} is among raft.peers ({known}); an observer lists the voters only"),
-            (self.observer or self.name in self.raft_peers,
-             f"name {self.name!r} is not among raft.peers ({known}); the peer lists itself too"),
-            (not (self.observer and self.raft_listen),
-             f"raft.listen ({self.raft_listen!r}) is only for voters; remove it from this observer"),
+            (
+                not (self.observer and self.name in self.raft_peers),
+                f"name {self.name!r} is among raft.peers ({known}); an observer lists the voters only",
+            ),
+            (
+                self.observer or self.name in self.raft_peers,
+                f"name {self.name!r} is not among raft.peers ({known}); the peer lists itself too",
+            ),
+            (
+                not (self.observer and self.raft_listen),
+                f"raft.listen ({self.raft_listen!r}) is only for voters; remove it from this observer",
+            ),
             (not (self.observer and self.declared), "declared is only for voters; remove it from this observer"),
-            (self.observer or self.raft_listen != "",
-             'raft.listen is missing; it must be "HOST:PORT", for example "0.0.0.0:9590"'),
-            (self.api_tls or is_loopback(split_address(self.api_listen)[0]),
-             f"api.tls = false is only for a loopback address, but api.listen is {self.api_listen!r}"),
-        ]  # fmt: skip
+            (
+                self.observer or self.raft_listen != "",
+                'raft.listen is missing; it must be "HOST:PORT", for example "0.0.0.0:9590"',
+            ),
+            (
+                self.api_tls or is_loopback(split_address(self.api_listen)[0]),
+                f"api.tls = false is only for a loopback address, but api.listen is {self.api_listen!r}",
+            ),
+        ]
         for name, url in self.api_peers.items():
             rules += [
                 (name in self.raft_peers, f"api.peers.{name} is not among raft.peers ({known})"),
-                (url.startswith(scheme) and _is_address(url.removeprefix(scheme).rstrip("/")),
-                 f'api.peers.{name} must be "{scheme}HOST:PORT", not {url!r}: api.tls = {literal(self.api_tls)}'),
-            ]  # fmt: skip
+                (
+                    url.startswith(scheme) and _is_address(url.removeprefix(scheme).rstrip("/")),
+                    f'api.peers.{name} must be "{scheme}HOST:PORT", not {url!r}: api.tls = {literal(self.api_tls)}',
+                ),
+            ]
         require(*rules)
 
 

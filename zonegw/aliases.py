@@ -102,9 +102,13 @@ RENAMED_KEYS = {
 }
 
 _CAPPED_KEYS = {
-    "limits.name_max_chars": 255, "limits.tag_max_chars": 255, "limits.tags_max": 1024, "limits.members_max": 1024,
-    "limits.properties_max": 1024, "limits.metadata_max_bytes": 262_144,
-}  # fmt: skip
+    "limits.name_max_chars": 255,
+    "limits.tag_max_chars": 255,
+    "limits.tags_max": 1024,
+    "limits.members_max": 1024,
+    "limits.properties_max": 1024,
+    "limits.metadata_max_bytes": 262_144,
+}
 
 METRICS = ("zonegw_reoffered", "zonegw_reoffers_missing", "zonegw_sessions_lost")
 """Gauges that have become counters, whose names end in `_total`."""

@@ -56,10 +56,11 @@ class Gateway(Role):
         async with stopped_on_failure(self.__aexit__):
             await store.durable()  # what was recovered at the start
             await listeners.start(
-                self.status, images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
+                self.status,
+                images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
                 interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
                 operators=as_writers(store, listeners.operator_routes(self)),
-            )  # fmt: skip
+            )
         self.background.start(self.sync.retirement.until_retired(self.tasks(self.status.document)), self._fail)
         return self
 

@@ -88,10 +88,16 @@ _LABELLED = {
     "data_free_bytes": ("store", "Free bytes on the disk of a filesystem data store"),
     "group_peer_connected": ("peer", "1 while the link to this voter of the group is open"),
 }
-TRANSFERS = frozenset({
-    "GET /v2/images/{id}/file", "PUT /v2/images/{id}/file", "PUT /v2/images/{id}/stage",
-    "POST /v1/images", "GET /v1/images/{id}", "PUT /v1/images/{id}",
-})  # fmt: skip
+TRANSFERS = frozenset(
+    {
+        "GET /v2/images/{id}/file",
+        "PUT /v2/images/{id}/file",
+        "PUT /v2/images/{id}/stage",
+        "POST /v1/images",
+        "GET /v1/images/{id}",
+        "PUT /v1/images/{id}",
+    }
+)
 """Routes that may carry image data."""
 FETCH_ZONES_MAX = 100
 """Zones with a time series of their own for failed fetches. The others are counted together."""
@@ -138,13 +144,16 @@ class GatewayMetrics(PeerMetrics):
             "zonegw_images_v1_requests", "Requests to the Images API v1 by client program", ["user_agent"], registry=own
         )
         self.commits = Histogram(
-            "zonegw_commit_seconds", "Time of a durable commit", registry=own,
-            buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1),
-        )  # fmt: skip
-        self.cached_identities = Counter(
-            "zonegw_cached_identities", "Requests accepted with a cached token during a Keystone outage",
+            "zonegw_commit_seconds",
+            "Time of a durable commit",
             registry=own,
-        )  # fmt: skip
+            buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1),
+        )
+        self.cached_identities = Counter(
+            "zonegw_cached_identities",
+            "Requests accepted with a cached token during a Keystone outage",
+            registry=own,
+        )
         self.drained = Counter("zonegw_drained", "Writes sent to the registry, by result", ["verdict"], registry=own)
         self._fetches = Counter("zonegw_fetches", "Fetches of other zones' data by outcome", ["outcome"], registry=own)
         self._fetch_failures = Counter(
@@ -155,13 +164,15 @@ class GatewayMetrics(PeerMetrics):
             "zonegw_sessions_lost", "Sessions that the registry fenced or found diverged", registry=own
         )
         self._reoffered = Counter(
-            "zonegw_reoffered", "Drained writes that a new epoch of the registry lacked and that were sent again",
+            "zonegw_reoffered",
+            "Drained writes that a new epoch of the registry lacked and that were sent again",
             registry=own,
-        )  # fmt: skip
+        )
         self._reoffers_missing = Counter(
-            "zonegw_reoffers_missing", "Upper bound on writes lost in a registry restore and no longer retained here",
+            "zonegw_reoffers_missing",
+            "Upper bound on writes lost in a registry restore and no longer retained here",
             registry=own,
-        )  # fmt: skip
+        )
         # The first increase of a series that did not exist before can't be seen.
         for verdict in ("acked", "refused"):
             self.drained.labels(verdict)

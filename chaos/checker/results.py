@@ -40,9 +40,15 @@ class Result:
     def violations(self) -> int:
         """The number of violations, including those without a stored sentence."""
         return (
-            self.lost + self.duplicate_numbers + self.duplicate_uuids + self.phantoms + self.out_of_order
-            + self.checksums_wrong + self.missing_in_zones + self.other
-        )  # fmt: skip
+            self.lost
+            + self.duplicate_numbers
+            + self.duplicate_uuids
+            + self.phantoms
+            + self.out_of_order
+            + self.checksums_wrong
+            + self.missing_in_zones
+            + self.other
+        )
 
     def reject(self, count: str, sentence: str) -> None:
         """Count a violation. The sentence is stored up to PROBLEMS_SHOWN_MAX."""

@@ -88,9 +88,13 @@ class Ceph:
         lib, request = library(), json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
         texts = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
         status = lib.rados_mon_command(
-            self._admin, (ctypes.c_char_p * 1)(request), ctypes.c_size_t(1), None, ctypes.c_size_t(0),
+            self._admin,
+            (ctypes.c_char_p * 1)(request),
+            ctypes.c_size_t(1),
+            None,
+            ctypes.c_size_t(0),
             *(ctypes.byref(part) for text in texts for part in text),
-        )  # fmt: skip
+        )
         answer, remark = (ctypes.string_at(address, size.value) for address, size in texts)
         for address, _ in texts:
             lib.rados_buffer_free(address)
@@ -142,26 +146,46 @@ class Ceph:
     def _configure(self, address: str, on_disk: bool) -> None:
         directory = self.directory
         everywhere = {
-            "fsid": self.fsid, "mon_host": f"[v2:{address}]", "keyring": self.keyring, "ms_bind_msgr1": False,
-            "run_dir": directory, "crash_dir": directory, "log_file": "", "admin_socket": "",
+            "fsid": self.fsid,
+            "mon_host": f"[v2:{address}]",
+            "keyring": self.keyring,
+            "ms_bind_msgr1": False,
+            "run_dir": directory,
+            "crash_dir": directory,
+            "log_file": "",
+            "admin_socket": "",
             "osd_pool_default_pg_num": 1,
-        }  # fmt: skip
+        }
         monitor = {
-            "public_addr": f"v2:{address}", "mon_data": directory / "monitor", "mon_cluster_log_to_file": False,
-            "mon_data_avail_crit": 0, "paxos_propose_interval": 0.01, "paxos_min_wait": 0.005,
-            "osd_pool_default_size": 1, "osd_pool_default_pg_autoscale_mode": "off", "osd_crush_chooseleaf_type": 0,
-        }  # fmt: skip
+            "public_addr": f"v2:{address}",
+            "mon_data": directory / "monitor",
+            "mon_cluster_log_to_file": False,
+            "mon_data_avail_crit": 0,
+            "paxos_propose_interval": 0.01,
+            "paxos_min_wait": 0.005,
+            "osd_pool_default_size": 1,
+            "osd_pool_default_pg_autoscale_mode": "off",
+            "osd_crush_chooseleaf_type": 0,
+        }
         # The OSD looks for free ports by itself.
         osd = {
-            "public_addr": HOST, "cluster_addr": HOST, "osd_data": directory / "osd", "osd_mon_report_interval": 1,
-            "osd_objectstore": "bluestore" if on_disk else "memstore", "memstore_device_bytes": CAPACITY_BYTES,
-            "bluestore_block_size": CAPACITY_BYTES, "osd_memory_target": 1 << 30, "osd_op_queue": "wpq",
-            "osd_op_num_shards": 2, "osd_client_watch_timeout": 10, "osd_open_classes_on_start": False,
+            "public_addr": HOST,
+            "cluster_addr": HOST,
+            "osd_data": directory / "osd",
+            "osd_mon_report_interval": 1,
+            "osd_objectstore": "bluestore" if on_disk else "memstore",
+            "memstore_device_bytes": CAPACITY_BYTES,
+            "bluestore_block_size": CAPACITY_BYTES,
+            "osd_memory_target": 1 << 30,
+            "osd_op_queue": "wpq",
+            "osd_op_num_shards": 2,
+            "osd_client_watch_timeout": 10,
+            "osd_open_classes_on_start": False,
             "osd_heartbeat_interval": 1,
             # Its read leases last most of this time. If a pause outlasts one, a single OSD may never serve again.
             "osd_heartbeat_grace": 7200,
             "admin_socket": directory / "osd.sock" if on_disk else "",  # `ceph tell` hangs without one
-        }  # fmt: skip
+        }
         # The manager gets no modules: they would take seconds to load.
         manager = {"public_addr": HOST, "mgr_data": directory, "mgr_module_path": directory / "modules"}
         _write_sections(self.conf, {"global": everywhere, "mon": monitor, "osd": osd, "mgr": manager})

@@ -21,9 +21,20 @@ _DROPPED = {"LANG", "LANGUAGE", "MFLAGS", "VIRTUAL_ENV", "CDPATH", "BASH_ENV", "
 _PROXIES = {"http_proxy", "https_proxy", "ftp_proxy", "all_proxy", "no_proxy"}
 # They would install packages elsewhere, or add conditions that the lock files don't have.
 _PIP_DROPPED = {
-    "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT", "PIP_REQUIREMENT", "PIP_EDITABLE",
-    "PIP_NO_DEPS", "PIP_DRY_RUN", "PIP_PYTHON", "PIP_REQUIRE_HASHES", "PIP_ONLY_BINARY", "PIP_NO_BINARY",
-}  # fmt: skip
+    "PIP_TARGET",
+    "PIP_PREFIX",
+    "PIP_ROOT",
+    "PIP_CONSTRAINT",
+    "PIP_BUILD_CONSTRAINT",
+    "PIP_REQUIREMENT",
+    "PIP_EDITABLE",
+    "PIP_NO_DEPS",
+    "PIP_DRY_RUN",
+    "PIP_PYTHON",
+    "PIP_REQUIRE_HASHES",
+    "PIP_ONLY_BINARY",
+    "PIP_NO_BINARY",
+}
 
 
 def clean(environ: Mapping[str, str]) -> dict[str, str]:

@@ -161,9 +161,15 @@ def run_module(module: str, *arguments: object, timeout_s: float, status: int = 
     env = environment.clean(os.environ)
     try:
         done = subprocess.run(
-            command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_s,
+            command,
+            cwd=ROOT,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=timeout_s,
             check=False,
-        )  # fmt: skip
+        )
     except subprocess.TimeoutExpired as error:
         raise ProcessError(f"{shown} took more than {timeout_s:.0f} s") from error
     if done.returncode != status:

@@ -22,10 +22,18 @@ def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port
     (directory / "master.toml").write_text("[master.volume_growth]\ncopy_1 = 1\n")  # every bucket gets volumes
     (directory / "key").write_text(secret)
     options = {
-        "ip": "127.0.0.1", "dir": ".", "master.telemetry": "false", "master.peers": "none", "volume.max": 1000,
-        "volume.minFreeSpace": "100MiB", "filer.localSocket": "filer.sock", "s3": "true", "s3.config": "users.json",
-        "s3.localSocket": "s3.sock", "s3.port.iceberg": 0,
-    }  # fmt: skip
+        "ip": "127.0.0.1",
+        "dir": ".",
+        "master.telemetry": "false",
+        "master.peers": "none",
+        "volume.max": 1000,
+        "volume.minFreeSpace": "100MiB",
+        "filer.localSocket": "filer.sock",
+        "s3": "true",
+        "s3.config": "users.json",
+        "s3.localSocket": "s3.sock",
+        "s3.port.iceberg": 0,
+    }
     for server in ("master", "volume", "filer", "s3"):
         options[f"{server}.port"], options[f"{server}.port.grpc"] = port(server), port(f"{server}-grpc")
     return ["-logtostderr", "server", *(f"-{name}={value}" for name, value in options.items())]

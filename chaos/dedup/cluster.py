@@ -31,17 +31,21 @@ class DedupCluster(ClusterUnderTest):
     def __init__(self, base: Path, shape: Shape, *, gateway_limits: dict[str, Any], **options: Any) -> None:
         super().__init__(base, shape, gateway_limits=gateway_limits | {"data_cache_max_bytes": 1}, **options)
         self.bucket = S3Config(
-            name="default", endpoint=f"http://{self.wiring.listen(S3)}", bucket="backups", access_key="zonegw",
+            name="default",
+            endpoint=f"http://{self.wiring.listen(S3)}",
+            bucket="backups",
+            access_key="zonegw",
             secret_key_file=base.resolve() / S3 / "key",
-        )  # fmt: skip
+        )
 
     def prepare(self) -> None:
         super().prepare()
         self._start_s3()
         in_s3 = {
-            "type": "s3", "endpoint": f"http://{self.links.create(S3, self.wiring.listen(S3))}",
+            "type": "s3",
+            "endpoint": f"http://{self.links.create(S3, self.wiring.listen(S3))}",
             **{name: str(getattr(self.bucket, name)) for name in ("bucket", "access_key", "secret_key_file")},
-        }  # fmt: skip
+        }
         for name in self.gateway_processes:
             directory = self.wiring.gateway_dir(name)
             store = in_s3 if self.zone_of(name) == ON_S3 else {"type": "filesystem", "directory": "data/data"}

@@ -66,7 +66,15 @@ class S3Away(Fault):
 
 
 _ALL: tuple[type[Fault], ...] = (
-    KillZone, PowerLoss, PowerLossOfGroup, S3Away, ZoneAlone, group.KillLeader, group.KillFollower, group.PauseLeader,
-    group.IsolateLeader, group.IsolateFollower,
-)  # fmt: skip
+    KillZone,
+    PowerLoss,
+    PowerLossOfGroup,
+    S3Away,
+    ZoneAlone,
+    group.KillLeader,
+    group.KillFollower,
+    group.PauseLeader,
+    group.IsolateLeader,
+    group.IsolateFollower,
+)
 FAULTS = {fault.name: fault for fault in _ALL}

@@ -76,9 +76,13 @@ class PoisonedMessage(Fault):
         async with Client(cluster.registry_urls, ssl=tls, deadline_s=_DEADLINE_S) as registry:
             with contextlib.suppress(errors.RegistryError):
                 await registry.open_session(
-                    gateway=self._gateway, zone=self._zone, session=session, highest_sequence=0, acked_sequence=0,
+                    gateway=self._gateway,
+                    zone=self._zone,
+                    session=session,
+                    highest_sequence=0,
+                    acked_sequence=0,
                     acked_hash=chain,
-                )  # fmt: skip
+                )
             sequence = 1
             for payload in self._payloads():
                 operation = {"sequence": sequence, "previous_hash": chain, "payload": payload}
@@ -128,7 +132,12 @@ class PoisonedMessage(Fault):
         if number:
             location = {"zone": self._zone, "store": "nowhere", "key": f"{made}/../{number}"}
             return {
-                "op": "create_image", "uuid": made, "attributes": {**attributes, "status": "active"},
-                "locations": [location], "created_at": 1, "tags": ["\u2028"], "properties": {"\u202e": "\ud7ff"},
-            }  # fmt: skip
+                "op": "create_image",
+                "uuid": made,
+                "attributes": {**attributes, "status": "active"},
+                "locations": [location],
+                "created_at": 1,
+                "tags": ["\u2028"],
+                "properties": {"\u202e": "\ud7ff"},
+            }
         return {"op": "create_image", "uuid": made, "attributes": attributes}

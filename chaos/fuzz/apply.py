@@ -135,11 +135,15 @@ class Fuzzer:
 
     def attributes(self) -> Document:
         wanted: Document = {
-            "name": self.text(), "owner": self.random.choice(("p1", "p2", "ß" * 255)), "size": self.size(),
-            "protected": self.maybe(0.2), "visibility": self.random.choice(commands.VISIBILITIES),
-            "disk_format": self.random.choice(("raw", "qcow2", None)), "min_disk": self.size(),
+            "name": self.text(),
+            "owner": self.random.choice(("p1", "p2", "ß" * 255)),
+            "size": self.size(),
+            "protected": self.maybe(0.2),
+            "visibility": self.random.choice(commands.VISIBILITIES),
+            "disk_format": self.random.choice(("raw", "qcow2", None)),
+            "min_disk": self.size(),
             "status": self.random.choice(commands.STATUSES),
-        }  # fmt: skip
+        }
         return {name: wanted[name] for name in wanted if self.maybe(0.4)}
 
     def properties(self) -> Document:
@@ -150,11 +154,12 @@ class Fuzzer:
     def backup(self) -> Document:
         server = self.random.choice(SERVERS)
         disk = {
-            "server_described": f"{server} 9999-01-01T00:00:00Z", "server_disk_id": "volume",
+            "server_described": f"{server} 9999-01-01T00:00:00Z",
+            "server_disk_id": "volume",
             "server_point": f"{server} {self.random.choice((1970, 2001, 2001, 9999))}-01-01T00:00:00Z",
             "server_disk": self.random.choice(("1/1", "1/2", "1/2", "2/2", "2/2", "3/2")),
             "server_shares": self.random.choice((*(f"{other}/volume" for other in SERVERS), server, "x " * 20)),
-        }  # fmt: skip
+        }
         return {"image_type": "backup", "instance_uuid": server} | (disk if self.maybe(0.6) else {})
 
     def members(self) -> Document:
@@ -168,9 +173,13 @@ class Fuzzer:
         if self.maybe(0.8):
             attributes |= {"status": "active" if locations else "queued", "size": self.image_size}
         command: Document = {
-            "op": "create_image", "uuid": self.uuid(), "attributes": attributes, "locations": locations,
-            "properties": self.properties(), "tags": [f"t{n}" for n in range(self.some(0, 1, 128))],
-        }  # fmt: skip
+            "op": "create_image",
+            "uuid": self.uuid(),
+            "attributes": attributes,
+            "locations": locations,
+            "properties": self.properties(),
+            "tags": [f"t{n}" for n in range(self.some(0, 1, 128))],
+        }
         if self.maybe(0.2):
             command["home_zone"] = self.random.choice(ZONES)
         if self.maybe(0.1):
@@ -183,11 +192,14 @@ class Fuzzer:
             return {"op": "update_image", "image": self.reference(), "add_locations": measured, "late_hashes": True}
         changes = self.attributes() | {f"properties.{name}": value for name, value in self.properties().items()}
         command: Document = {
-            "op": "update_image", "image": self.reference(), "set": changes,
+            "op": "update_image",
+            "image": self.reference(),
+            "set": changes,
             "unset": [f"properties.p{n}" for n in range(self.some(0, 0, 2, 128))],
-            "add_locations": self.locations() if self.maybe(0.3) else [], "set_members": self.members(),
+            "add_locations": self.locations() if self.maybe(0.3) else [],
+            "set_members": self.members(),
             "remove_members": [f"m{n}" for n in range(100, 120)] if self.maybe(0.2) else [],
-        }  # fmt: skip
+        }
         if self.maybe(0.5):
             command["set"] = {"name": self.random.choice("abc")}
         elif self.maybe(0.1):
@@ -205,12 +217,17 @@ class Fuzzer:
         zone, uuid = self.imported().values()
         times = {name: self.random.choice((0, START_US)) for name in ("created_at", "updated_at")}
         image = {
-            "uuid": uuid.upper() if self.maybe(0.2) else uuid, **times, "size": self.image_size, "checksum": "c" * 32,
-            "status": "active" if self.maybe(0.8) else self.random.choice(IMPORTED_STATUSES), "tags": [self.text()],
+            "uuid": uuid.upper() if self.maybe(0.2) else uuid,
+            **times,
+            "size": self.image_size,
+            "checksum": "c" * 32,
+            "status": "active" if self.maybe(0.8) else self.random.choice(IMPORTED_STATUSES),
+            "tags": [self.text()],
             "members": {project: member | times for project, member in self.members().items()},
             "locations": [{"zone": zone, "store": "s", "key": f"{zone:032}.borrowed.{uuid}"}] * self.maybe(0.9),
-            "properties": self.properties(), **(self.attributes() if self.maybe(0.3) else {}),
-        }  # fmt: skip
+            "properties": self.properties(),
+            **(self.attributes() if self.maybe(0.3) else {}),
+        }
         return {"op": "import_image", "zone": zone, "image": image, "mark": self.random.choice("ab")}
 
     def withdraw_import(self) -> Document:
@@ -239,10 +256,16 @@ class Fuzzer:
         older = epoch > 1 and self.maybe(0.3)
         acked = session.sequence + (3 if older and self.maybe(0.5) else 0)
         command: Document = {
-            "op": "open_session", "gateway": gateway, "session": session.uuid, "zone": GATEWAYS[gateway],
-            "highest_sequence": acked, "acked_sequence": acked, "acked_hash": session.hash,
-            "epoch": epoch - older, "epoch_began": 0 if older else began,
-        }  # fmt: skip
+            "op": "open_session",
+            "gateway": gateway,
+            "session": session.uuid,
+            "zone": GATEWAYS[gateway],
+            "highest_sequence": acked,
+            "acked_sequence": acked,
+            "acked_hash": session.hash,
+            "epoch": epoch - older,
+            "epoch_began": 0 if older else began,
+        }
         if older:
             command["highest_number"] = self.random.choice((0, self.numbers[-1], self.numbers[-1] + 2**25, NUMBER_MAX))
         return command
@@ -267,9 +290,13 @@ class Fuzzer:
         payload = pack(inner) if self.maybe(0.98) else self.random.randbytes(9)
         sequence = session.sequence + (1 if self.maybe(0.98) else self.random.randrange(-1, 4))
         return {
-            "op": "session_operation", "gateway": gateway, "session": session.uuid, "sequence": sequence,
-            "previous_hash": session.hash, "payload": payload,
-        }  # fmt: skip
+            "op": "session_operation",
+            "gateway": gateway,
+            "session": session.uuid,
+            "sequence": sequence,
+            "previous_hash": session.hash,
+            "payload": payload,
+        }
 
     def register_zone(self) -> Document:
         capabilities = {f"c{n}": self.random.choice((1, "x", None, True)) for n in range(self.some(0, 2, 300))}
@@ -341,10 +368,14 @@ class Fuzzer:
 
     def report_servers(self) -> Document:
         finding = {
-            "server": self.random.choice(SERVERS), "project": "p1", "name": self.text(), "reason": self.text(),
-            "result": self.random.choice(get_args(findings.Result)), "time": self.random.choice((1, 2**55)),
+            "server": self.random.choice(SERVERS),
+            "project": "p1",
+            "name": self.text(),
+            "reason": self.text(),
+            "result": self.random.choice(get_args(findings.Result)),
+            "time": self.random.choice((1, 2**55)),
             "lacks": [lack for lack in get_args(findings.Lack) if self.maybe(0.2)],
-        }  # fmt: skip
+        }
         return {"op": "report_servers", "zone": self.random.choice(ZONES), "findings": [finding], "last_run": 1}
 
     def set_doubts(self) -> Document:

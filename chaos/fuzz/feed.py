@@ -81,9 +81,14 @@ class _Gateway:
         self.sent = asyncio.Event()
         self.last = ""
         config = Config(
-            zone="fra", gateway="fra-1", data_dir=directory / "gateway", listen=("127.0.0.1", 0),
-            endpoints=(_ENDPOINT,), auth=Auth(("none",)), limits=_LIMITS,
-        )  # fmt: skip
+            zone="fra",
+            gateway="fra-1",
+            data_dir=directory / "gateway",
+            listen=("127.0.0.1", 0),
+            endpoints=(_ENDPOINT,),
+            auth=Auth(("none",)),
+            limits=_LIMITS,
+        )
         machine = Machine(config, open_store(config, sync=False))
         self.role = Role(config, Uplink(config, _Registry(self._changes)), machine)
         with self.role.store.transaction() as txn:

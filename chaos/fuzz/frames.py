@@ -113,8 +113,15 @@ def messages(term: int, last: LogEntry, store_id: str) -> list[Message]:
         {**append, "prevLogIdx": index - 1, "prevLogTerm": last.term, "entries": [[*last]]},
         {**append, "serialized": [[b"12345678", 0, 0, b"x"], True, False]},
         {
-            "type": "next_node_idx", "next_node_idx": index + 1, "reset": False, "success": True, "_term": term,
-            "_round": 1, "_clock": 1.0, "_recovering": False, "_snapshot": [b"12345678", 1],
+            "type": "next_node_idx",
+            "next_node_idx": index + 1,
+            "reset": False,
+            "success": True,
+            "_term": term,
+            "_round": 1,
+            "_clock": 1.0,
+            "_recovering": False,
+            "_snapshot": [b"12345678", 1],
         },
         {"type": "request_vote", "term": term + 1, "last_log_index": index, "last_log_term": term},
         {"type": "response_vote", "term": term},
@@ -136,4 +143,4 @@ def messages(term: int, last: LogEntry, store_id: str) -> list[Message]:
         {"type": "damage", "term": term, "index": index, "reason": "x"},
         {"type": "damage_stop", "term": term},
         {"type": "ping"},
-    ]  # fmt: skip
+    ]

@@ -30,9 +30,16 @@ class HttpListener:
     """
 
     def __init__(
-        self, name: str, url: str, callers: Mapping[str, aiohttp.ClientSession], requests: Requests, findings: Findings,
-        chance: random.Random, *, endless: Sequence[str] = (),
-    ) -> None:  # fmt: skip
+        self,
+        name: str,
+        url: str,
+        callers: Mapping[str, aiohttp.ClientSession],
+        requests: Requests,
+        findings: Findings,
+        chance: random.Random,
+        *,
+        endless: Sequence[str] = (),
+    ) -> None:
         self._name, self._url, self._callers, self._requests = name, url, callers, requests
         self._findings, self._chance, self._endless = findings, chance, endless
         self._number = 0
@@ -69,10 +76,13 @@ class HttpListener:
 
     async def _ask(self, request: Request, caller: str, identity: str) -> None:
         async with self._callers[caller].request(
-            request.method, yarl.URL(self._url + request.path, encoded=True), data=request.body,
-            headers={**request.headers, REQUEST_ID: identity}, allow_redirects=False,
+            request.method,
+            yarl.URL(self._url + request.path, encoded=True),
+            data=request.body,
+            headers={**request.headers, REQUEST_ID: identity},
+            allow_redirects=False,
             timeout=aiohttp.ClientTimeout(_TIMEOUT_S),
-        ) as answer:  # fmt: skip
+        ) as answer:
             status = answer.status
             self._findings.statuses[f"{self._name} {status}"] += 1
             if 400 <= status < 500:

@@ -14,9 +14,15 @@ from chaos.fuzz.values import Values
 _METHODS = ("get", "head", "post", "put", "patch", "delete")
 # Names of one thing in paths, bodies and answers.
 _SAME = {
-    "image": "id", "uuid": "id", "number": "id", "member": "owner", "member_id": "owner", "project": "owner",
-    "image_id": "id", "marker": "id",
-}  # fmt: skip
+    "image": "id",
+    "uuid": "id",
+    "number": "id",
+    "member": "owner",
+    "member_id": "owner",
+    "project": "owner",
+    "image_id": "id",
+    "marker": "id",
+}
 _KNOWN_MAX = 200
 _DEPTH_MAX = 6
 _ITEMS_MAX = 3

@@ -29,9 +29,14 @@ _MESSAGES = messages(1, LogEntry(b"\0x", 2, 1), "x")
 
 
 async def send(
-    name: str, address: str, contexts: Sequence[ssl.SSLContext | None], hello: Message, count: int,
-    findings: Findings, chance: random.Random,
-) -> None:  # fmt: skip
+    name: str,
+    address: str,
+    contexts: Sequence[ssl.SSLContext | None],
+    hello: Message,
+    count: int,
+    findings: Findings,
+    chance: random.Random,
+) -> None:
     """Open `count` connections, several at a time, with one of the TLS contexts or without TLS, and send one input on
     each. What comes back doesn't matter: the listener must go on. `hello` is one that a peer accepts."""
     host, _, port = address.rpartition(":")

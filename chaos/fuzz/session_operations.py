@@ -48,23 +48,35 @@ async def send(client: Client, gateway: str, zone: str, count: int, findings: Fi
 def _command(chance: random.Random, zone: str) -> dict[str, Any]:
     image = f"00000000-0000-4000-9000-{chance.randrange(_IMAGES):012x}"
     location = {
-        "zone": zone, "store": "file", "key": f"{chance.getrandbits(128):032x}", "size": 5, "md5": None,
-        "sha512": None, "status": "active",
-    }  # fmt: skip
+        "zone": zone,
+        "store": "file",
+        "key": f"{chance.getrandbits(128):032x}",
+        "size": 5,
+        "md5": None,
+        "sha512": None,
+        "status": "active",
+    }
     commands: list[dict[str, Any]] = [
         {
-            "op": "create_image", "uuid": image, "home_zone": zone, "properties": {"a": "b"}, "tags": ["t"],
+            "op": "create_image",
+            "uuid": image,
+            "home_zone": zone,
+            "properties": {"a": "b"},
+            "tags": ["t"],
             "attributes": {"name": "x", "owner": "demo", "status": "active", "size": 5, "disk_format": "raw"},
             "locations": [location],
         },
         {
-            "op": "update_image", "image": {"uuid": image}, "base_version": 1, "unset": ["properties.a"],
+            "op": "update_image",
+            "image": {"uuid": image},
+            "base_version": 1,
+            "unset": ["properties.a"],
             "set": {"name": "y", "min_disk": 1, "tags": ["u"], "properties.c": "d", "protected": False},
             "set_members": {"other": {"status": "pending"}},
         },
         {"op": "update_image", "image": {"uuid": image}, "add_locations": [location]},
         {"op": "delete_image", "image": {"uuid": image}, "force": True},
-    ]  # fmt: skip
+    ]
     if chance.random() < 0.2:
         return {"op": "atomic", "operations": chance.sample(commands, 3)}
     return chance.choice(commands)

@@ -86,6 +86,11 @@ async def download(site: Site, gateway: str, process: str, images: list[str]) ->
     one, pause_s = chance.choice(images), chance.choice((0.0, _SLOW_READER_PAUSE_S))
     async with _HashingClient(site.cluster, gateway, site.history, process, timeout_s=REQUEST_MAX_S) as zone:
         await zone.noted(
-            "download", {"uuid": one}, "GET", f"/v2/images/{one}/file", lambda answer: {"sha512": answer.body.hex()},
-            good=(200,), pause_s=pause_s,
-        )  # fmt: skip
+            "download",
+            {"uuid": one},
+            "GET",
+            f"/v2/images/{one}/file",
+            lambda answer: {"sha512": answer.body.hex()},
+            good=(200,),
+            pause_s=pause_s,
+        )

@@ -53,11 +53,15 @@ def _shades(scale: Scale, faults: Sequence[FaultFigures], height: float) -> list
     """The faults as backgrounds, each with a tooltip."""
     return [
         _rect(
-            scale(fault.began), 0, scale(fault.ended) - scale(fault.began), height, "fault",
+            scale(fault.began),
+            0,
+            scale(fault.ended) - scale(fault.began),
+            height,
+            "fault",
             f"{fault.name} {fault.detail}, {fault.ended - fault.began:.1f} s",
         )
         for fault in faults
-    ]  # fmt: skip
+    ]
 
 
 def _axis(scale: Scale, y: float) -> list[str]:

@@ -146,9 +146,14 @@ def _fault(
     recoveries = [_recovery(found, until) for found in acknowledged.values()]
     known = [one for one in recoveries if one is not None]
     return FaultFigures(
-        str(fault.asked.get("name", "fault")), str(fault.asked.get("detail", "")), began, until, counts, pauses,
+        str(fault.asked.get("name", "fault")),
+        str(fault.asked.get("detail", "")),
+        began,
+        until,
+        counts,
+        pauses,
         max(known) if known else None,
-    )  # fmt: skip
+    )
 
 
 def _longest_pause(moments: Sequence[float], began: float, until: float) -> float:

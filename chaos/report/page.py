@@ -142,8 +142,9 @@ def _operation(operation: Operation, first: float) -> tuple[str, ...]:
 def _short(values: dict[str, Any]) -> str:
     """A document as JSON, shortened."""
     text = json.dumps(values, default=str)
-    return escape(text if len(text) <= config.REPORT_VALUE_CHARACTERS_MAX else
-                  text[: config.REPORT_VALUE_CHARACTERS_MAX] + "…")  # fmt: skip
+    return escape(
+        text if len(text) <= config.REPORT_VALUE_CHARACTERS_MAX else text[: config.REPORT_VALUE_CHARACTERS_MAX] + "…"
+    )
 
 
 def _faults(faults: Sequence[FaultFigures]) -> str:
@@ -163,8 +164,17 @@ def _faults(faults: Sequence[FaultFigures]) -> str:
         )
         for fault in faults
     )
-    heads = ("at", "fault", "of", "lasted", "done", "refused", "unknown", *(f"pause {name}" for name in targets),
-             "next answer after healing")  # fmt: skip
+    heads = (
+        "at",
+        "fault",
+        "of",
+        "lasted",
+        "done",
+        "refused",
+        "unknown",
+        *(f"pause {name}" for name in targets),
+        "next answer after healing",
+    )
     return _table(heads, rows)
 
 
@@ -172,20 +182,26 @@ def _charts(operations: Sequence[Operation], faults: Sequence[FaultFigures]) -> 
     over = figures.span(operations)
     found = figures.buckets(operations, over)
     return (
-        "<h3>Requests per second</h3>" + charts.throughput(found, over, faults)
-        + "<h3>Latency of what was done: median and 99 %</h3>" + charts.latency(found, over, faults)
-        + "<h3>Clients</h3>" + charts.timeline(figures.by_client(operations, over), over, faults)
-    )  # fmt: skip
+        "<h3>Requests per second</h3>"
+        + charts.throughput(found, over, faults)
+        + "<h3>Latency of what was done: median and 99 %</h3>"
+        + charts.latency(found, over, faults)
+        + "<h3>Clients</h3>"
+        + charts.timeline(figures.by_client(operations, over), over, faults)
+    )
 
 
 def _totals(operations: Sequence[Operation]) -> str:
     rows = []
     for kind, counts in sorted(figures.totals(operations).items()):
         median = figures.median_ms(operations, kind)
-        rows.append((
-            escape(kind), *(str(counts[outcome]) for outcome in figures.OUTCOMES),
-            "–" if median is None else f"{median:.1f} ms",
-        ))  # fmt: skip
+        rows.append(
+            (
+                escape(kind),
+                *(str(counts[outcome]) for outcome in figures.OUTCOMES),
+                "–" if median is None else f"{median:.1f} ms",
+            )
+        )
     return _table(("operation", "done", "refused", "unknown", "median"), rows)
 
 

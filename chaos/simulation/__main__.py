@@ -116,10 +116,13 @@ def _run(jobs: list[Job], options: argparse.Namespace, totals: Totals) -> None:
 def _print_table(totals: Totals, seconds: float) -> None:
     table = Table("what", "how many", title=f"{totals.schedules} schedules in {seconds:.0f} s")
     rows = [
-        ("events", totals.steps), ("writes acknowledged under faults", totals.under_faults),
-        ("and after them", totals.acknowledged - totals.under_faults), ("answered reads", totals.reads),
-        ("snapshots installed", totals.installs), *sorted(totals.counts.items()),
-    ]  # fmt: skip
+        ("events", totals.steps),
+        ("writes acknowledged under faults", totals.under_faults),
+        ("and after them", totals.acknowledged - totals.under_faults),
+        ("answered reads", totals.reads),
+        ("snapshots installed", totals.installs),
+        *sorted(totals.counts.items()),
+    ]
     for name, count in [*rows, *(("fault: " + kind, count) for kind, count in sorted(totals.faults.items()))]:
         table.add_row(name, f"{count:,}")
     table.add_row("violations", f"{len(totals.failed):,}")

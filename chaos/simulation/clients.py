@@ -88,9 +88,19 @@ class ApiClient(Caller):
 
     async def _work(self) -> None:
         kinds: list[Callable[[], Awaitable[None]]] = [
-            self._create, self._create, self._create, self._update, self._update, self._read_linearizable,
-            self._read_linearizable, self._read_bounded, self._read_stale, self._allocate, self._delete, self._repeat,
-        ]  # fmt: skip
+            self._create,
+            self._create,
+            self._create,
+            self._update,
+            self._update,
+            self._read_linearizable,
+            self._read_linearizable,
+            self._read_bounded,
+            self._read_stale,
+            self._allocate,
+            self._delete,
+            self._repeat,
+        ]
         hurried: list[Callable[[], Awaitable[None]]] = [
             *[self._create] * 3,
             *[self._update] * 3,

@@ -290,8 +290,32 @@ def gateway_cut(schedule: Schedule) -> bool:
 FAULTS: dict[str, Fault] = {
     kind.__name__.replace("_", "-"): kind
     for kind in (
-        crash, power_cut, failing_disk, slow_disk, flap, half_open, one_way, partition, isolation, delay, lost_request,
-        pause, clock_jump, transfer, wiped_disk, passed_off_disk, rolled_back_disk, gateway_crash, gateway_rollback,
-        gateway_cut, slow_disks, full_disk, suspension, wrong_clock, recovered, restored, voter_change,
+        crash,
+        power_cut,
+        failing_disk,
+        slow_disk,
+        flap,
+        half_open,
+        one_way,
+        partition,
+        isolation,
+        delay,
+        lost_request,
+        pause,
+        clock_jump,
+        transfer,
+        wiped_disk,
+        passed_off_disk,
+        rolled_back_disk,
+        gateway_crash,
+        gateway_rollback,
+        gateway_cut,
+        slow_disks,
+        full_disk,
+        suspension,
+        wrong_clock,
+        recovered,
+        restored,
+        voter_change,
     )
-}  # fmt: skip
+}

@@ -36,9 +36,15 @@ if TYPE_CHECKING:
 Document = dict[str, Any]
 REQUEST = Request(Identity("backup", "demo", with_implied(["member"])))
 LIMITS = Limits(
-    id_block_min=8, id_block_max=32, session_window=3, uplink_deadline_s=6, heartbeat_interval_s=1.0,
-    heartbeat_deadline_s=3.0, store_map_size_bytes=1 << 26, store_soft_limit_bytes=1 << 25,
-)  # fmt: skip
+    id_block_min=8,
+    id_block_max=32,
+    session_window=3,
+    uplink_deadline_s=6,
+    heartbeat_interval_s=1.0,
+    heartbeat_deadline_s=3.0,
+    store_map_size_bytes=1 << 26,
+    store_soft_limit_bytes=1 << 25,
+)
 
 
 class RegistryClient(Client):
@@ -86,9 +92,13 @@ class RegistryClient(Client):
         return await self._propose({**command, "key": key})
 
     async def session_operations(
-        self, session: str, operations: Sequence[Mapping[str, Any]], *, gateway: str | None = None,
+        self,
+        session: str,
+        operations: Sequence[Mapping[str, Any]],
+        *,
+        gateway: str | None = None,
         deadline_s: float | None = None,
-    ) -> list[Result]:  # fmt: skip
+    ) -> list[Result]:
         actor = {"zone": self._config.zone, "gateway": gateway}
         commands = [
             {"op": "session_operation", "actor": actor, "gateway": gateway, "session": session, **operation}
@@ -110,9 +120,14 @@ class GatewayProcess(Caller):
         self.zone = zone
         self.directory = world.directory / name
         self.config = Config(
-            zone=zone, gateway=name, data_dir=self.directory, listen=("127.0.0.1", 0),
-            endpoints=("http://registry:1",), auth=Auth(("none",)), limits=LIMITS,
-        )  # fmt: skip
+            zone=zone,
+            gateway=name,
+            data_dir=self.directory,
+            listen=("127.0.0.1", 0),
+            endpoints=("http://registry:1",),
+            auth=Auth(("none",)),
+            limits=LIMITS,
+        )
         self.acknowledged: dict[str, int | None] = {}
         self.deleted: set[str] = set()
         self.forgotten: set[str] = set()  # acknowledged by a disk that is lost
@@ -126,9 +141,13 @@ class GatewayProcess(Caller):
         with self.world.inside(self), self.loop.running():
             machine = Machine(self.config, open_store(self.config, sync=False), now_us=self.now_us, clock=self.clock)
             self.role = Role(
-                self.config, Uplink(self.config, RegistryClient(self, self.config)), machine, now_us=self.now_us,
-                clock=self.clock, new_uuid=new_uuid,
-            )  # fmt: skip
+                self.config,
+                Uplink(self.config, RegistryClient(self, self.config)),
+                machine,
+                now_us=self.now_us,
+                clock=self.clock,
+                new_uuid=new_uuid,
+            )
             background = self.role.tasks()
             for run in (background["uplink"], background["drainer"], self._work):
                 self.loop.create_task(run())

@@ -322,10 +322,18 @@ class RegistryProcess(Process):
         """Replace the store by an empty one, with epoch and voters of another store."""
         shutil.rmtree(self.directory)
         initialise(
-            self.directory, cluster_id=CLUSTER_ID, peer=self.name, peers=like.peers, epoch=like.epoch,
-            recovering=recovering, membership_generation=like.membership_generation, observer=self.observer,
-            previous_peers=like.previous_peers, joined=like.joined, incarnation=like.incarnation,
-        )  # fmt: skip
+            self.directory,
+            cluster_id=CLUSTER_ID,
+            peer=self.name,
+            peers=like.peers,
+            epoch=like.epoch,
+            recovering=recovering,
+            membership_generation=like.membership_generation,
+            observer=self.observer,
+            previous_peers=like.previous_peers,
+            joined=like.joined,
+            incarnation=like.incarnation,
+        )
 
     def join(self, like: Identity, peers: dict[str, str]) -> None:
         """Make a new peer on this machine, as `raftreg join` does. It starts as after a crash."""
@@ -334,10 +342,16 @@ class RegistryProcess(Process):
         shutil.rmtree(self.directory, ignore_errors=True)
         shutil.rmtree(self.directory.with_name(f"{self.name}.copy"), ignore_errors=True)
         initialise(
-            self.directory, cluster_id=CLUSTER_ID, peer=self.name, peers=like.peers, epoch=like.epoch,
-            membership_generation=like.membership_generation, previous_peers=like.previous_peers, joined=True,
+            self.directory,
+            cluster_id=CLUSTER_ID,
+            peer=self.name,
+            peers=like.peers,
+            epoch=like.epoch,
+            membership_generation=like.membership_generation,
+            previous_peers=like.previous_peers,
+            joined=True,
             incarnation=like.incarnation,
-        )  # fmt: skip
+        )
         self.config = replace(self.config, raft_peers=self.config.raft_peers | peers)
         number = ((("serialNumber", str(like.incarnation)),),) if like.incarnation > 1 else ()
         self.certificate = {"subject": (*self._first_certificate["subject"], *number)}

@@ -121,9 +121,13 @@ class World:
     # -- who is there ---------------------------------------------------------------------------------------------
 
     def add_peers(
-        self, voters: tuple[str, ...], observers: tuple[str, ...], shape: Shape, spares: tuple[str, ...] = (),
+        self,
+        voters: tuple[str, ...],
+        observers: tuple[str, ...],
+        shape: Shape,
+        spares: tuple[str, ...] = (),
         kind: type[RegistryProcess] = RegistryProcess,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """`spares` are machines without a peer."""
         for name in (*voters, *observers, *spares):
             process = kind(self, name, voters, self.tls, shape, observer=name in observers)

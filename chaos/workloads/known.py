@@ -20,8 +20,19 @@ from chaos.workloads.sharing import Sharing
 from chaos.workloads.workload import Workload
 
 _ALL: tuple[type[Workload], ...] = (
-    Register, RegistryImages, ImageSet, Ids, Life, Conflict, Sharing, Feed, Data, Backup, Servers, GroupLife,
-)  # fmt: skip
+    Register,
+    RegistryImages,
+    ImageSet,
+    Ids,
+    Life,
+    Conflict,
+    Sharing,
+    Feed,
+    Data,
+    Backup,
+    Servers,
+    GroupLife,
+)
 WORKLOADS = {workload.name: workload for workload in _ALL}
 
 

@@ -93,9 +93,11 @@ class _Server:
         """Wait for as long as the registry is away. All attempts have one key, so none outlasts a later change."""
         cluster, history = self._site.cluster, self._site.history
         rule: Rule = {
-            "properties": {"image_type": "backup", "backup_type": self._name}, "keep_s": keep_s or 0,
-            "from_zones": [cluster.zone_of(self._home)], "to_zones": [cluster.zone_of(self._target)],
-        }  # fmt: skip
+            "properties": {"image_type": "backup", "backup_type": self._name},
+            "keep_s": keep_s or 0,
+            "from_zones": [cluster.zone_of(self._home)],
+            "to_zones": [cluster.zone_of(self._target)],
+        }
         operation, key = (
             history.invoke(self._name, SET_RULE, rule=self._name, keep_s=keep_s or 0),
             new_uuid(self._chance),

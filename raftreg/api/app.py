@@ -77,13 +77,30 @@ def build_app(
     archived = Archive(context, archive)
     relay = Relay(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
-        Images(context, archived), archived, Integrity(context, integrity, archive),
-        Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
-        Imports(context), Heartbeats(context, relay), Bulk(context),
-        Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
-        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
-        Rules(context), Servers(context), distribution, console,
-    ):  # fmt: skip
+        Images(context, archived),
+        archived,
+        Integrity(context, integrity, archive),
+        Deletions(context),
+        Projects(context),
+        Metadefs(context),
+        Zones(context),
+        Changes(context),
+        Imports(context),
+        Heartbeats(context, relay),
+        Bulk(context),
+        Leader(context),
+        Voters(context, voters),
+        Joins(context),
+        Level(context, levels),
+        Retirement(context),
+        Certificates(context),
+        OpenApi(context),
+        Status(context, checks),
+        Rules(context),
+        Servers(context),
+        distribution,
+        console,
+    ):
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))
     context.metrics.at_scrape(lambda: of_base_images(distribution.census.latest()))

@@ -31,9 +31,15 @@ _MISSING = re.compile(r"Object missing required field `(.*)`")
 _KIND = re.compile(r"Expected `([^`]*)`, got `([^`]*)`")
 _PLACE = re.compile(r"(.*) - at (`key` in )?`\$\.?([^`]*)`", re.DOTALL)
 _KINDS = {
-    "int": "a whole number", "float": "a number", "str": "a string", "bool": "true or false", "bytes": "bytes",
-    "object": "a map", "array": "a list", "null": "null",
-}  # fmt: skip
+    "int": "a whole number",
+    "float": "a number",
+    "str": "a string",
+    "bool": "true or false",
+    "bytes": "bytes",
+    "object": "a map",
+    "array": "a list",
+    "null": "null",
+}
 
 
 def checked(value: object, kind: type[_Body]) -> _Body:

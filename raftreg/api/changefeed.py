@@ -301,11 +301,14 @@ class Feed:
         if before is not None:
             gone = _encode(
                 {
-                    "type": "gone", "cursor": cursor, "number": record["number"], "uuid": record["uuid"],
+                    "type": "gone",
+                    "cursor": cursor,
+                    "number": record["number"],
+                    "uuid": record["uuid"],
                     "version": record["version"],
                 },
                 as_msgpack,
-            )  # fmt: skip
+            )
         return _Change(
             whole, "image", gone=gone, before=before, after=audience(record["image"], ZONE_LEVEL), author=author
         )

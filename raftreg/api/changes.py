@@ -39,8 +39,13 @@ logger = logging.getLogger(__name__)
 _FRAMING_BYTES = 1024
 _FOLLOW_PARAMETERS = {"after", "heartbeat_s", *FILTERS}
 _BOOTSTRAP_PARAMETERS = {
-    "after", "limit", "consistency", "max_staleness", *FILTERS, *(f"known_{name}" for name in FILTERS),
-}  # fmt: skip
+    "after",
+    "limit",
+    "consistency",
+    "max_staleness",
+    *FILTERS,
+    *(f"known_{name}" for name in FILTERS),
+}
 
 
 class ZoneBody(Body):

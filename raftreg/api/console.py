@@ -132,10 +132,14 @@ class Console:
     def _zone(self, view: View, zone: Zone) -> Document:
         silent_s, report = self._context.leases.heard(zone["zone"])
         return {
-            "zone": zone["zone"], "live": zone["live"], "since": zone["since"], "retired": "retired" in zone,
-            "silent_s": silent_s, "report": report and msgspec.structs.asdict(report),
+            "zone": zone["zone"],
+            "live": zone["live"],
+            "since": zone["since"],
+            "retired": "retired" in zone,
+            "silent_s": silent_s,
+            "report": report and msgspec.structs.asdict(report),
             "problem": doubts_of(view, zone["zone"])["problem"],
-        }  # fmt: skip
+        }
 
 
 def _base_images(counted: BaseImages | None) -> Document | None:
@@ -144,22 +148,32 @@ def _base_images(counted: BaseImages | None) -> Document | None:
         return None
     report, images = counted.report, counted.report["images"]
     return {
-        "time": counted.time_us, "images": len(images), "complete": sum(image["complete"] for image in images),
-        "left_out": report["left_out"], "equal_names": sum(image["equal_name"] for image in images),
-        "zones_lacking": len(report["lacking"]), "zones_owing": len(report["owed"]),
+        "time": counted.time_us,
+        "images": len(images),
+        "complete": sum(image["complete"] for image in images),
+        "left_out": report["left_out"],
+        "equal_names": sum(image["equal_name"] for image in images),
+        "zones_lacking": len(report["lacking"]),
+        "zones_owing": len(report["owed"]),
         "unreachable": report["unreachable"],
         "is_failing": any(image["lacking"].keys() & {"failed", "no_space", "unreachable"} for image in images),
         "worst": [image for image in images if image["equal_name"] or not image["complete"]][:BASE_IMAGES_MAX],
-    }  # fmt: skip
+    }
 
 
 def _summary(change: Change) -> Document:
     """Return a change without its rows: what it is `about`, and which attributes it `changed`."""
     actor = change["actor"]
     summary: Document = {
-        "revision": change["revision"], "time": change["time"], "kind": change["kind"], "op": change["op"],
-        "by": actor.get("user") or actor.get("certificate"), "zone": actor.get("zone"), "about": None, "changed": [],
-    }  # fmt: skip
+        "revision": change["revision"],
+        "time": change["time"],
+        "kind": change["kind"],
+        "op": change["op"],
+        "by": actor.get("user") or actor.get("certificate"),
+        "zone": actor.get("zone"),
+        "about": None,
+        "changed": [],
+    }
     if change["kind"] == "image":
         name = change["image"]["name"] if "image" in change else None
         summary |= {"about": name, "number": change["number"], "changed": change["changed"][:_CHANGED_MAX]}

@@ -44,9 +44,16 @@ _FLAGS_FILTERED = ("protected", "os_hidden", "lost")
 _TEXTS_FILTERED = tuple(name for name in EQUAL if name not in (*_NUMBERS_FILTERED, *_FLAGS_FILTERED, "tag"))
 _TAGS_FILTERED_MAX = _PROPERTIES_FILTERED_MAX = 16
 _LIST_PARAMETERS = {
-    *_TEXTS_FILTERED, *_NUMBERS_FILTERED, *_FLAGS_FILTERED,
-    "tag", "sort", "limit", "marker", "consistency", "max_staleness",
-}  # fmt: skip
+    *_TEXTS_FILTERED,
+    *_NUMBERS_FILTERED,
+    *_FLAGS_FILTERED,
+    "tag",
+    "sort",
+    "limit",
+    "marker",
+    "consistency",
+    "max_staleness",
+}
 
 
 class CreateBody(Body):
@@ -202,8 +209,9 @@ def _filters(query: MultiMapping[str]) -> Document:
     refuse_unknown(others, _LIST_PARAMETERS, ", and properties.NAME")
     tags = query.getall("tag", [])
     for count, most, what in (
-        (len(tags), _TAGS_FILTERED_MAX, "tags"), (len(properties), _PROPERTIES_FILTERED_MAX, "properties"),
-    ):  # fmt: skip
+        (len(tags), _TAGS_FILTERED_MAX, "tags"),
+        (len(properties), _PROPERTIES_FILTERED_MAX, "properties"),
+    ):
         if count > most:
             raise errors.BadRequest(f"the request filters by {count} {what}; at most {most} are allowed")
     filters: Document = {name: query[name] for name in _TEXTS_FILTERED if name in query}

@@ -46,8 +46,11 @@ class Projects(Handlers):
         """Replace the quota. A field that is missing or null means no limit. Existing images are kept."""
         quota = await self._context.body(request, QuotaBody)
         command = {
-            "op": "set_quota", "project": _name(request), "images_max": quota.images_max, "bytes_max": quota.bytes_max,
-        }  # fmt: skip
+            "op": "set_quota",
+            "project": _name(request),
+            "images_max": quota.images_max,
+            "bytes_max": quota.bytes_max,
+        }
         return await self._context.write(request, command)
 
 

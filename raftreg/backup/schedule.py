@@ -91,10 +91,14 @@ class BackupKeeper:
 
     async def _run_process(self) -> float:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "raftreg.backup.run", self._job.to_json(),
+            sys.executable,
+            "-m",
+            "raftreg.backup.run",
+            self._job.to_json(),
             cwd=_PACKAGE.parent,  # `-m` finds the very package that runs here
-            stdin=DEVNULL, stdout=PIPE,
-        )  # fmt: skip
+            stdin=DEVNULL,
+            stdout=PIPE,
+        )
         wait_s: float | None = None
         try:
             while (event := await self._next_event(process)) is not None:

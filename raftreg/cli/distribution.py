@@ -57,9 +57,13 @@ def add(verbs: Commands) -> None:
     parser.add_argument("images", nargs="*", metavar="IMAGE", help="a name or UUID; default: all base images")
     parser.add_argument("--zone", action="append", default=[], help="only this zone; may be repeated")
     parser.add_argument(
-        "--wait", nargs="?", const=WAIT_S, type=_wait_s, metavar="DURATION",
+        "--wait",
+        nargs="?",
+        const=WAIT_S,
+        type=_wait_s,
+        metavar="DURATION",
         help="wait at most this long until all zones have the images; default 1h",
-    )  # fmt: skip
+    )
 
 
 def _wait_s(text: str) -> int:

@@ -10,10 +10,15 @@ from raftreg.state import history
 from raftreg.state.schema import Act
 
 _SENTENCES = {
-    "created": "created with visibility {}", "uploaded": "data uploaded", "visibility": "made {}",
-    "owner": "given to project {}", "shared": "shared with project {}", "member": "membership: {}",
-    "unshared": "no longer shared with project {}", "changed": "changed: {}",
-}  # fmt: skip
+    "created": "created with visibility {}",
+    "uploaded": "data uploaded",
+    "visibility": "made {}",
+    "owner": "given to project {}",
+    "shared": "shared with project {}",
+    "member": "membership: {}",
+    "unshared": "no longer shared with project {}",
+    "changed": "changed: {}",
+}
 
 
 def add(verbs: Commands) -> None:
@@ -44,8 +49,11 @@ def _lines(act: Act) -> list[str]:
     """Return the act and, below it, each value on a line of its own: two IDs do not fit in 80 columns."""
     lines = [f"{moment(act['time'])}  {_SENTENCES.get(act['act'], act['act']).format(act['detail'] or '?')}"]
     values = {
-        "user": act["user"], "project": act["project"], "zone": act["zone"], "certificate": act["certificate"],
+        "user": act["user"],
+        "project": act["project"],
+        "zone": act["zone"],
+        "certificate": act["certificate"],
         "request": act["request_id"],
         "more": act["until"] and f"{act['more']} further acts of this kind until {moment(act['until'])}",
-    }  # fmt: skip
+    }
     return lines + [f"  {name:<12}{value}" for name, value in values.items() if value]

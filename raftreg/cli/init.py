@@ -43,14 +43,19 @@ def add(commands: Commands) -> None:
         "--client", action="append", default=[], metavar="NAME", help="create a certificate with this name"
     )
     parser.add_argument(
-        "--level", type=int, choices=range(1, FEATURE_LEVEL + 1), default=FEATURE_LEVEL, metavar="LEVEL",
+        "--level",
+        type=int,
+        choices=range(1, FEATURE_LEVEL + 1),
+        default=FEATURE_LEVEL,
+        metavar="LEVEL",
         help=f"the feature level, if earlier releases must take part; default: {FEATURE_LEVEL}, the newest",
-    )  # fmt: skip
+    )
     parser.add_argument(
-        "--declared", action="store_true",
+        "--declared",
+        action="store_true",
         help="use static membership, and create no stores: the peers bootstrap the cluster once all have started, and "
         "recover from a lost disk automatically",
-    )  # fmt: skip
+    )
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 
 

@@ -48,10 +48,36 @@ _EXAMPLES = """\
   raftreg change tail --json
 """
 _COMMANDS = (
-    "init", "serve", "join", "rejoin", "status", "peer", "backup", "restore", "recover", "leader", "observer", "verify",
-    "digest", "certificate", "image", "id", "block", "project", "metadef", "zone", "session", "change", "compact",
-    "rule", "server", "level", "gateway", "config", "console",
-)  # fmt: skip
+    "init",
+    "serve",
+    "join",
+    "rejoin",
+    "status",
+    "peer",
+    "backup",
+    "restore",
+    "recover",
+    "leader",
+    "observer",
+    "verify",
+    "digest",
+    "certificate",
+    "image",
+    "id",
+    "block",
+    "project",
+    "metadef",
+    "zone",
+    "session",
+    "change",
+    "compact",
+    "rule",
+    "server",
+    "level",
+    "gateway",
+    "config",
+    "console",
+)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -92,10 +92,21 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     name, new_home = arguments.zone, arguments.new_home
     zone = await client.zone(name)
     report: Report = {
-        "zone": name, "new_home": new_home, "dry_run": arguments.dry_run, "was_live": zone["live"], "rehomed": 0,
-        "copies_removed": 0, "lost": [], "servers": None, "exposed": 0, "rules": {}, "listed": False,
-        "unregistered": {}, "held_by": None, "unreachable": [],
-    }  # fmt: skip
+        "zone": name,
+        "new_home": new_home,
+        "dry_run": arguments.dry_run,
+        "was_live": zone["live"],
+        "rehomed": 0,
+        "copies_removed": 0,
+        "lost": [],
+        "servers": None,
+        "exposed": 0,
+        "rules": {},
+        "listed": False,
+        "unregistered": {},
+        "held_by": None,
+        "unreachable": [],
+    }
     with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
         zones, rules = await client.zones(), (await client.rules())["rules"]
         ended = {name, *(other for other, row in zones.items() if "retired" in row)}

@@ -58,9 +58,11 @@ feature level 4.
 _APPLYING = "The rules are still being applied to existing images: this is not complete yet."
 _DRY_RUN = "dry run: nothing was changed"
 _COSTS = {
-    "uploaded": "dedup_uploaded_bytes", "stored": "dedup_stored_bytes", "copied_in": "copied_image_bytes",
+    "uploaded": "dedup_uploaded_bytes",
+    "stored": "dedup_stored_bytes",
+    "copied_in": "copied_image_bytes",
     "on_the_link": "copied_link_bytes",
-}  # fmt: skip
+}
 
 
 def add(commands: Commands) -> None:
@@ -105,11 +107,14 @@ def add(commands: Commands) -> None:
     missing.add_argument("name", metavar="NAME", help="the rule's name")
     missing.add_argument("--limit", type=count, default=1000, metavar="N", help="show at most N images; default 1000")
     add_command(
-        verbs, "cost", "compare bytes uploaded with bytes stored and sent, by zone", _cost,
+        verbs,
+        "cost",
+        "compare bytes uploaded with bytes stored and sent, by zone",
+        _cost,
         description="`uploaded` is the size of the images in a zone's deduplicating stores, and `stored` is the space "
         "that they use. `copied in` is the size of all images that the zone has ever copied, and `on the link` is the "
         "traffic that this caused.",
-    )  # fmt: skip
+    )
     deleting = add_command(verbs, "delete", "delete a rule; its copies remain until their images are deleted", _delete)
     deleting.add_argument("name", metavar="NAME", help="the rule's name")
     for command in (setting, deleting):
@@ -210,11 +215,14 @@ def _list(arguments: argparse.Namespace) -> int:
     report = ask(arguments, _report)
     rows = [
         {
-            **sums, "rule": name, "size": decimal(sums["bytes"]), "their_size": decimal(sums["missing_bytes"]),
+            **sums,
+            "rule": name,
+            "size": decimal(sums["bytes"]),
+            "their_size": decimal(sums["missing_bytes"]),
             "oldest": None if sums["oldest_missing_s"] is None else _age(sums["oldest_missing_s"]),
         }
         for name, sums in report["rules"].items()
-    ]  # fmt: skip
+    ]
     table = rows_table(("rule", "images", "size", "missing", "their_size", "oldest"), rows)
     lines = [line for name, sums in report["rules"].items() for line in _remarks(name, sums)]
     applying = _APPLYING if report["applying"] else None
@@ -255,10 +263,11 @@ def _age(seconds: float) -> str:
 def _missing(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
     rows = [
-        row | {"since": moment(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
+        row
+        | {"since": moment(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
         | {"waits_for": " ".join(row["waits_for"]) or "a further zone"}
         for row in found["images"]
-    ]  # fmt: skip
+    ]
     table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
     more = "There are more: raise --limit." if found["more"] else None
     applying = _APPLYING if found["applying"] else None
@@ -279,10 +288,15 @@ def _row(image: Image, rule: str) -> dict[str, Any]:
     named = {at["zone"] for at in image["locations"] if at["zone"]} | image["replication"]["zones"].keys()
     holders = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
     return {
-        "uuid": image["uuid"], "number": image["number"], "name": image["name"], "owner": image["owner"],
-        "size": image["size"], "since": image["replication"]["rules"][rule], "is_in": sorted(holders),
+        "uuid": image["uuid"],
+        "number": image["number"],
+        "name": image["name"],
+        "owner": image["owner"],
+        "size": image["size"],
+        "since": image["replication"]["rules"][rule],
+        "is_in": sorted(holders),
         "waits_for": sorted(named - holders),
-    }  # fmt: skip
+    }
 
 
 def _cost(arguments: argparse.Namespace) -> int:

@@ -174,12 +174,15 @@ def _list(arguments: argparse.Namespace) -> int:
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
     lost = ask(arguments, unregistered.counts) if risk and not arguments.json else None
     print_result(
-        arguments, {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
+        arguments,
+        {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
         servers_table(servers) if servers else None,
         f"These are the first {len(servers)}: raise --limit for more." if found["next"] else None,
-        *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()), summary(sums, is_of_several=len(zones) > 1),
-        *unregistered.notes(lost or {}), risk,
-    )  # fmt: skip
+        *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()),
+        summary(sums, is_of_several=len(zones) > 1),
+        *unregistered.notes(lost or {}),
+        risk,
+    )
     return DONE if risk is None else AT_RISK
 
 
@@ -303,11 +306,12 @@ def _show(arguments: argparse.Namespace) -> int:
         fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
         rows = [
             {
-                **backup, "made": moment(backup["created_at"]),
+                **backup,
+                "made": moment(backup["created_at"]),
                 "is_in": (", ".join(backup["zones"]) or "no zone") + " (deleted; the last copy)" * backup["deleted"],
             }
             for backup in one["backups"]
-        ]  # fmt: skip
+        ]
         columns = ("uuid", "name", *["disk"] * any(row.get("disk", "1/1") != "1/1" for row in rows), "made", "is_in")
         parts += (
             fields_table(fields),

@@ -23,9 +23,18 @@ _EXAMPLES = """\
   raftreg status --config /srv/registry --json
 """
 _COLUMNS = (
-    "name", "role", "term", "index", "applied", "revision", "db size", "stale", "scheduled backup", "supports",
+    "name",
+    "role",
+    "term",
+    "index",
+    "applied",
+    "revision",
+    "db size",
+    "stale",
+    "scheduled backup",
+    "supports",
     "errors",
-)  # fmt: skip
+)
 _ZONES_WAIT_S = 10.0
 _NO_BACKUP = (
     f"the voters have recorded no backup of the registry in the last {newest.RECENT_DAYS} days: set [backup] in "

@@ -45,15 +45,21 @@ def add_verbs(verbs: Commands) -> None:
     adding = add_command(verbs, "add", "add a voter while the registry runs", _add, description=_ADD)
     adding.add_argument("name", metavar="NAME", help="the new peer's name")
     replacing = add_command(
-        verbs, "replace", "replace a voter, for example a dead machine, while the registry runs", _replace,
+        verbs,
+        "replace",
+        "replace a voter, for example a dead machine, while the registry runs",
+        _replace,
         description=_REPLACE,
-    )  # fmt: skip
+    )
     replacing.add_argument("old", metavar="OLD", help="the voter to remove")
     replacing.add_argument("name", metavar="NEW", help="the name of the new voter; it may be the old voter's name")
     moving = add_command(
-        verbs, "move", "announce a peer's new addresses to the other peers", _move,
+        verbs,
+        "move",
+        "announce a peer's new addresses to the other peers",
+        _move,
         description="Then correct `listen` under [raft] and [api] in the peer's own raftreg.toml, and restart it.",
-    )  # fmt: skip
+    )
     moving.add_argument("name", metavar="NAME", help="the peer's name")
     for parser in (adding, replacing, moving):
         parser.add_argument("--raft", required=True, metavar="HOST:PORT", help="its address for the other peers")

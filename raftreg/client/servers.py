@@ -22,9 +22,15 @@ class ServerRequests(Requests):
     """The methods of `Client` for servers."""
 
     async def servers(
-        self, *, zones: Sequence[str] = (), project: str | None = None, states: Sequence[str] = (),
-        only_in: str | None = None, after: str | None = None, limit: int | None = None,
-    ) -> ServerPage:  # fmt: skip
+        self,
+        *,
+        zones: Sequence[str] = (),
+        project: str | None = None,
+        states: Sequence[str] = (),
+        only_in: str | None = None,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> ServerPage:
         """Return a page of servers: those at risk, behind, safe, then the exempt ones; of each, the oldest first.
 
         `only_in` selects those whose copy is in this zone, and in no further one.

@@ -141,18 +141,28 @@ class ZoneRequests(Requests):
         if relay:
             began, deadline_s = time.monotonic(), self._deadline_s if deadline_s is None else deadline_s
             attempt = Attempt(
-                "POST", f"{wire.PREFIX}/{path}", query_of({**(fields or {}), "relay": True}),
-                wire.pack(body), {**self.headers, "Content-Type": wire.MSGPACK}, answered,
+                "POST",
+                f"{wire.PREFIX}/{path}",
+                query_of({**(fields or {}), "relay": True}),
+                wire.pack(body),
+                {**self.headers, "Content-Type": wire.MSGPACK},
+                answered,
                 wire.pack(body | {"report": fields, "relay": True}) if is_regular else None,
-            )  # fmt: skip
+            )
             if (lease := await relayed(self, attempt, deadline_s)) is not None:
                 return cast(Lease, lease | {"state": _state(answered)})
             if (deadline_s := deadline_s - (time.monotonic() - began)) <= 0:
                 raise errors.Unreachable("no answer in time")
         document = await self.request(
-            "POST", path, params=fields, body=body, safe=True, deadline_s=deadline_s,
-            answered=answered, message=wire.pack(body | {"report": fields}) if is_regular else None,
-        )  # fmt: skip
+            "POST",
+            path,
+            params=fields,
+            body=body,
+            safe=True,
+            deadline_s=deadline_s,
+            answered=answered,
+            message=wire.pack(body | {"report": fields}) if is_regular else None,
+        )
         return cast(Lease, document | {"state": _state(answered)})
 
     async def open_session(

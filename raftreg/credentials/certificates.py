@@ -45,9 +45,11 @@ _BACKDATE = datetime.timedelta(days=1)
 _EXPIRY_WARNING = datetime.timedelta(days=60)
 # As `getpeercert()` names them.
 _FIELDS = {
-    NameOID.COMMON_NAME: "commonName", NameOID.ORGANIZATIONAL_UNIT_NAME: "organizationalUnitName",
-    NameOID.ORGANIZATION_NAME: "organizationName", NameOID.SERIAL_NUMBER: "serialNumber",
-}  # fmt: skip
+    NameOID.COMMON_NAME: "commonName",
+    NameOID.ORGANIZATIONAL_UNIT_NAME: "organizationalUnitName",
+    NameOID.ORGANIZATION_NAME: "organizationName",
+    NameOID.SERIAL_NUMBER: "serialNumber",
+}
 
 
 @dataclass(frozen=True)

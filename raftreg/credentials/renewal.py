@@ -35,11 +35,15 @@ def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ())
     role = certificates.subject_in(origin).role
     end = datetime.datetime.now(datetime.UTC) + certificates.lifetime_of(role)
     builder = x509.CertificateBuilder(
-        issuer.certificate.subject, origin.subject, origin.public_key(), x509.random_serial_number(),
+        issuer.certificate.subject,
+        origin.subject,
+        origin.public_key(),
+        x509.random_serial_number(),
         # It begins with its origin, so that a voter whose clock is ahead can't sign one that is not valid yet.
-        origin.not_valid_before_utc, min(end, issuer.certificate.not_valid_after_utc),
+        origin.not_valid_before_utc,
+        min(end, issuer.certificate.not_valid_after_utc),
         _extensions(issuer.certificate, origin, hosts),
-    )  # fmt: skip
+    )
     renewed = builder.sign(issuer.key, hashes.SHA256())
     return certificates.certificate_pem(renewed) + certificates.certificate_pem(issuer.certificate)
 

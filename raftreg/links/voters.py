@@ -32,7 +32,7 @@ from raftreg.links.frames import (
     FrameProtocol,
     HelloAck,
     hello_of,
-)  # fmt: skip
+)
 from raftreg.links.network import LinkNetwork
 from raftreg.links.observers import ObserverLinks
 from raftreg.links.patience import non_voter_silence_s, timeout_s

@@ -79,12 +79,17 @@ def sent_at_once(
     """
     body, headers, message, status = response._body, response._headers, request._message, response._status
     is_usual = (
-        isinstance(body, bytes) and len(body) <= _SHORT_BYTES and status not in (204, 304)
+        isinstance(body, bytes)
+        and len(body) <= _SHORT_BYTES
+        and status not in (204, 304)
         and response._keep_alive is None  # neither begun nor the last one
         and not (response._cookies or response._chunked or response._compression)
-        and hdrs.CONTENT_TYPE in headers and hdrs.CONTENT_LENGTH not in headers
-        and message.method != "HEAD" and message.version == HttpVersion11 and not message.should_close
-    )  # fmt: skip
+        and hdrs.CONTENT_TYPE in headers
+        and hdrs.CONTENT_LENGTH not in headers
+        and message.method != "HEAD"
+        and message.version == HttpVersion11
+        and not message.should_close
+    )
     if not is_usual or (transport := _idle_transport(request)) is None:
         return False
     assert isinstance(body, bytes)

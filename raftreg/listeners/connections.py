@@ -179,8 +179,11 @@ class Connections:
             logger.warning(
                 "only %d connections are accepted at once instead of %d (limits.connections_max), because the process "
                 "may open only %d files: raise its hard limit, with systemd LimitNOFILE=%d",
-                self.open_max, limits.connections_max, files, 2 * limits.connections_max,
-            )  # fmt: skip
+                self.open_max,
+                limits.connections_max,
+                files,
+                2 * limits.connections_max,
+            )
         self._strangers, self._checked, self._known = _Group(), _Group(), _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
@@ -459,8 +462,11 @@ class Connections:
         self._reported_at, self._reported = now, Counter(self.closed)
         reasons = ", ".join(f"{count} ({reason})" for reason, count in new.items())
         logger.warning(
-            "connections closed: %s%s; %d are open", reasons, owner and f", the last one of {owner}", self.open,
-        )  # fmt: skip
+            "connections closed: %s%s; %d are open",
+            reasons,
+            owner and f", the last one of {owner}",
+            self.open,
+        )
 
     def close(self) -> None:
         """End all connections that are not in use. All listeners must have ended."""

@@ -414,6 +414,9 @@ async def _identity(endpoints: list[str], tls: ssl.SSLContext | None) -> Cluster
             raise InitError(f"no other peer of the cluster answers: {error.message}") from None
     voters = status["voters"]
     return ClusterIdentity(
-        str(status["cluster_id"]), int(status["epoch"]), int(voters["generation"]), tuple(voters["previous"]),
+        str(status["cluster_id"]),
+        int(status["epoch"]),
+        int(voters["generation"]),
+        tuple(voters["previous"]),
         tuple(voters["founders"]),
-    )  # fmt: skip
+    )

@@ -260,9 +260,13 @@ class ArchiveKeeper:
     def status(self) -> dict[str, Any]:
         """`images` were ever archived; `damaged` files were found since the start."""
         return {
-            "images": self._totals.images, "files": len(self._files), "bytes": sum(file.size for file in self._files),
-            "missing": len(self._missing()), "damaged": self._damaged, "scrubbing": self._hurry.is_set(),
-        }  # fmt: skip
+            "images": self._totals.images,
+            "files": len(self._files),
+            "bytes": sum(file.size for file in self._files),
+            "missing": len(self._missing()),
+            "damaged": self._damaged,
+            "scrubbing": self._hurry.is_set(),
+        }
 
     def errors(self) -> list[str]:
         if not (missing := self._missing()):

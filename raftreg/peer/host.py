@@ -89,9 +89,17 @@ class Host(ABC):
     """
 
     def __init__(
-        self, store: Store, machine: StateMachine, endpoint: Endpoint, limits: Limits, timing: Timing, *,
-        fatal: Fatal, runtime: Runtime, shares_disk: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        store: Store,
+        machine: StateMachine,
+        endpoint: Endpoint,
+        limits: Limits,
+        timing: Timing,
+        *,
+        fatal: Fatal,
+        runtime: Runtime,
+        shares_disk: bool = False,
+    ) -> None:
         self.name, self.store, self.limits, self.timing = store.identity.peer, store, limits, timing
         self.holder, self.connections = endpoint.holder, endpoint.connections
         self._machine = machine
@@ -105,23 +113,42 @@ class Host(ABC):
         self.readers = Readers(store.env, limits.snapshot_reader_max_s)
         network = LinkNetwork(limits)
         self.raft = (ObserverNode if store.identity.observer else RaftNode)(
-            store, apply=self._apply, applied_index=machine.applied_index, network=network, limits=limits,
-            timing=timing, fatal=fatal, threaded_snapshots=runtime.threads, checks=machine.checks,
+            store,
+            apply=self._apply,
+            applied_index=machine.applied_index,
+            network=network,
+            limits=limits,
+            timing=timing,
+            fatal=fatal,
+            threaded_snapshots=runtime.threads,
+            checks=machine.checks,
             wall_us=runtime.now_us,
-        )  # fmt: skip
+        )
         self._ticks = TickLoop(
-            self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=fatal, every_period=self._every_period,
-            after_tick=self._after_tick, more_to_come=self._batch_grows, rest_s=self._rest_s, watched=runtime.threads,
-            before_tick=self._before_tick, due_in_s=self.raft.due_in_s,
+            self.raft,
+            tick_s=timing.tick_s,
+            tick_max_s=timing.turn_max_s,
+            fatal=fatal,
+            every_period=self._every_period,
+            after_tick=self._after_tick,
+            more_to_come=self._batch_grows,
+            rest_s=self._rest_s,
+            watched=runtime.threads,
+            before_tick=self._before_tick,
+            due_in_s=self.raft.due_in_s,
             cpu_s=time.process_time if runtime.threads else lambda: 0.0,
-        )  # fmt: skip
+        )
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
         self.succession = Succession(self.raft, limits, timing, can_lead=self.can_lead, is_fit=self.leadership.is_fit)
         self.raft.on_commit(self.succession.record_commit)
         self.reads = Reads(
-            self.raft, self.leadership, wake=self._ticks.wake, clock=now, waiting_max=limits.reads_waiting_max,
+            self.raft,
+            self.leadership,
+            wake=self._ticks.wake,
+            clock=now,
+            waiting_max=limits.reads_waiting_max,
             deadline_s=limits.read_deadline_s,
-        )  # fmt: skip
+        )
         self.integrity = Integrity(self.raft, self._scrubber(machine.checks))
         self.addresses = Addresses(self.name, self.raft.members, endpoint.raft, endpoint.api)
         self._pulse: Pulse | None = None
@@ -133,14 +160,30 @@ class Host(ABC):
         client_ssl, levels = self.holder.client_context(), self._machine.levels
         if self.store.identity.observer:
             return VoterLinks(
-                self.raft, network, self.addresses, client_ssl=client_ssl, levels=levels, limits=self.limits,
-                timing=self.timing, wake=self._ticks.wake,
-            )  # fmt: skip
+                self.raft,
+                network,
+                self.addresses,
+                client_ssl=client_ssl,
+                levels=levels,
+                limits=self.limits,
+                timing=self.timing,
+                wake=self._ticks.wake,
+            )
         return PeerLinks(
-            self.raft, network, self.addresses, listen, client_ssl=client_ssl, server_ssl=self.holder.server_context(),
-            connections=self.connections, levels=levels, limits=self.limits, timing=self.timing, wake=self._ticks.wake,
-            pulse=self._pulse, standing=self._standing,
-        )  # fmt: skip
+            self.raft,
+            network,
+            self.addresses,
+            listen,
+            client_ssl=client_ssl,
+            server_ssl=self.holder.server_context(),
+            connections=self.connections,
+            levels=levels,
+            limits=self.limits,
+            timing=self.timing,
+            wake=self._ticks.wake,
+            pulse=self._pulse,
+            standing=self._standing,
+        )
 
     def _scrubber(self, checks: StateChecks | None) -> Scrubber | None:
         if checks is None:

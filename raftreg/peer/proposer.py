@@ -36,11 +36,22 @@ ENTRY_APPLY_S = 0.1
 # Smaller entries would spend their time on commits. One request is never split, and may have more commands.
 ENTRY_COMMANDS_MIN = 256
 # These free more space than they need, so they are accepted while the database is full.
-_SHRINKING = frozenset({
-    "add_archive_file", "archive_images", "expire_archive",
-    "delete_image", "confirm_deletions", "compact_changes", "seal_blocks", "set_zone_lease", "withdraw_import",
-    "register_zone", "register_gateway", "open_session",  # a gateway sends its deletes after these
-})  # fmt: skip
+_SHRINKING = frozenset(
+    {
+        "add_archive_file",
+        "archive_images",
+        "expire_archive",
+        "delete_image",
+        "confirm_deletions",
+        "compact_changes",
+        "seal_blocks",
+        "set_zone_lease",
+        "withdraw_import",
+        "register_zone",
+        "register_gateway",
+        "open_session",  # a gateway sends its deletes after these
+    }
+)
 
 
 def weight_of(command: Command) -> int:

@@ -266,10 +266,25 @@ def encode_frame(message: Mapping[str, object] | bytes) -> bytes:
 
 _RAFT = (AppendEntries, Acknowledgement, RequestVote, ResponseVote, TimeoutNow)
 _OWN = (
-    PreVote, PreVoteGranted, CurrentTerm, ReadIndexRequest, ReadIndexReply, KnownPositions, CommittedMembers, CaughtUp,
-    StorageReport, PaceReport, ClockQuestion, ClockReply, DigestWanted, DigestReply, DigestVerdict, DamageReport,
-    DamageStop, Busy,
-)  # fmt: skip
+    PreVote,
+    PreVoteGranted,
+    CurrentTerm,
+    ReadIndexRequest,
+    ReadIndexReply,
+    KnownPositions,
+    CommittedMembers,
+    CaughtUp,
+    StorageReport,
+    PaceReport,
+    ClockQuestion,
+    ClockReply,
+    DigestWanted,
+    DigestReply,
+    DigestVerdict,
+    DamageReport,
+    DamageStop,
+    Busy,
+)
 
 
 def _required_fields(message: type) -> tuple[str, dict[str, type | UnionType]]:

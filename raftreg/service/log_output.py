@@ -107,9 +107,12 @@ class JsonLines(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         line = {
             "time": f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{record.msecs:03.0f}Z",
-            "process": self._process, "level": record.levelname.lower(), "logger": record.name,
-            "message": _printable(without_secrets(record.getMessage())), **_fields(record),
-        }  # fmt: skip
+            "process": self._process,
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": _printable(without_secrets(record.getMessage())),
+            **_fields(record),
+        }
         if record.exc_info:
             line["traceback"] = "\n".join(_traceback(self, record))
         return orjson.dumps(line, default=str).decode()

@@ -20,14 +20,27 @@ _COUNT: _Form = ("a whole number, 0 or more", lambda value: type(value) is int a
 _TRUTH: _Form = ("true or false", lambda value: type(value) is bool)
 _LIST: _Form = ("a list", lambda value: type(value) is list)
 _KEYWORDS: dict[str, _Form] = {
-    "name": _STRING, "title": _STRING, "description": _STRING, "pattern": _STRING, "minimum": _NUMBER,
-    "maximum": _NUMBER, "minLength": _COUNT, "maxLength": _COUNT, "minItems": _COUNT, "maxItems": _COUNT,
-    "readonly": _TRUTH, "uniqueItems": _TRUTH, "additionalItems": _TRUTH, "confidential": _TRUTH, "enum": _LIST,
-    "operators": _LIST, "required": _LIST,
+    "name": _STRING,
+    "title": _STRING,
+    "description": _STRING,
+    "pattern": _STRING,
+    "minimum": _NUMBER,
+    "maximum": _NUMBER,
+    "minLength": _COUNT,
+    "maxLength": _COUNT,
+    "minItems": _COUNT,
+    "maxItems": _COUNT,
+    "readonly": _TRUTH,
+    "uniqueItems": _TRUTH,
+    "additionalItems": _TRUTH,
+    "confidential": _TRUTH,
+    "enum": _LIST,
+    "operators": _LIST,
+    "required": _LIST,
     "type": (f"one of {', '.join(_TYPES)}", lambda value: value in _TYPES),
     "items": ("an object", lambda value: type(value) is dict),
     "default": ("any value", lambda value: True),
-}  # fmt: skip
+}
 
 
 def schemas_in(holder: Any, above: str = "") -> Iterator[tuple[str, dict[str, Any]]]:

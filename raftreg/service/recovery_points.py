@@ -209,10 +209,19 @@ def backup_in(image: Image) -> Backup:
     server, accepted = server_of(image), image.get("backup_of", {})
     assert server is not None, f"image {image['uuid']} is no backup"
     return Backup(
-        id=image["uuid"], server=server[0], project=server[1], owner=image["owner"], created_us=image["created_at"],
-        status=image["status"], size=image["size"] or 0, copies=holders(image), by_admin="admin" in accepted,
-        order=order(image), point=accepted.get("point"), disk=accepted.get("disk", "1/1"),
-    )  # fmt: skip
+        id=image["uuid"],
+        server=server[0],
+        project=server[1],
+        owner=image["owner"],
+        created_us=image["created_at"],
+        status=image["status"],
+        size=image["size"] or 0,
+        copies=holders(image),
+        by_admin="admin" in accepted,
+        order=order(image),
+        point=accepted.get("point"),
+        disk=accepted.get("disk", "1/1"),
+    )
 
 
 def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
@@ -220,10 +229,18 @@ def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
     created_us = int(datetime.datetime.fromisoformat(document["created_at"]).timestamp()) * 1_000_000
     claim = claimed_position(document, created_us)
     return Backup(
-        id=document["id"], server=document["instance_uuid"], project=document["owner"], owner=document["owner"],
-        created_us=created_us, status=document["status"], size=document["size"] or 0, copies=[],
-        order=(int(claim.get("order", created_us)), 0), point=claim.get("point"), disk=claim.get("disk", "1/1"),
-    )  # fmt: skip
+        id=document["id"],
+        server=document["instance_uuid"],
+        project=document["owner"],
+        owner=document["owner"],
+        created_us=created_us,
+        status=document["status"],
+        size=document["size"] or 0,
+        copies=[],
+        order=(int(claim.get("order", created_us)), 0),
+        point=claim.get("point"),
+        disk=claim.get("disk", "1/1"),
+    )
 
 
 def newest_first(backups: Iterable[B]) -> list[B]:

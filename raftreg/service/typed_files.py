@@ -134,8 +134,10 @@ def toml_lines(text: str) -> dict[str, int]:
                 names.append(f"{names[0]}[{assignment[2]}]")
     return {
         f"{name}.{key}".strip("."): number
-        for names, keys in reversed(tables) for name in names for key, number in keys.items()
-    }  # fmt: skip
+        for names, keys in reversed(tables)
+        for name in names
+        for key, number in keys.items()
+    }
 
 
 # JSON.

@@ -184,26 +184,40 @@ _servers = _list_of(
 _claim = text(NAME_CHARS_MAX, nul=True)
 _server = map_of(
     {
-        "server": _claim, "project": or_null(_claim), "admin": _claim, "order": _matching(ORDER_FORM), "point": _claim,
-        "disk": _matching(DISK_FORM), "deleted": text(2 * NAME_CHARS_MAX, nul=True),
+        "server": _claim,
+        "project": or_null(_claim),
+        "admin": _claim,
+        "order": _matching(ORDER_FORM),
+        "point": _claim,
+        "disk": _matching(DISK_FORM),
+        "deleted": text(2 * NAME_CHARS_MAX, nul=True),
     },
     ("server", "project"),
-)  # fmt: skip
-_finding = _whole({
-    "server": _short, "project": _short, "name": _claim, "result": one_of(get_args(findings.Result)), "reason": _claim,
-    "lacks": _list_of(one_of(get_args(findings.Lack)), "a word", len(get_args(findings.Lack))),
-    "time": integer(0, TIME_US_MAX),
-})  # fmt: skip
+)
+_finding = _whole(
+    {
+        "server": _short,
+        "project": _short,
+        "name": _claim,
+        "result": one_of(get_args(findings.Result)),
+        "reason": _claim,
+        "lacks": _list_of(one_of(get_args(findings.Lack)), "a word", len(get_args(findings.Lack))),
+        "time": integer(0, TIME_US_MAX),
+    }
+)
 _findings = _list_of(_finding, "a finding", findings.FINDINGS_MAX)
 _replica = _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)})
 _copy = map_of(
     {"uuid": uuid, "number": _number, "created_at": integer(0, TIME_US_MAX), "backup_of": _server}, ("uuid",)
 )
 check_copies = _list_of(_copy, "a copy", CONFIRMATIONS_MAX)
-_doubts = _whole({
-    "problem": or_null(_short), "owners": _list_of(_short, "a project", OWNERS_MAX),
-    "kept": _list_of(_number, "a number", SERVERS_MAX),
-})  # fmt: skip
+_doubts = _whole(
+    {
+        "problem": or_null(_short),
+        "owners": _list_of(_short, "a project", OWNERS_MAX),
+        "kept": _list_of(_number, "a number", SERVERS_MAX),
+    }
+)
 _base_images = _list_of(_number, "a number", public_images.IMAGES_MAX)
 
 
@@ -252,9 +266,16 @@ def _roles(value: Any, name: str) -> None:
 
 _actor_text = text(ACTOR_CHARS_MAX)
 _ACTOR: Mapping[str, Check] = {
-    "certificate": _actor_text, "user": _actor_text, "project": _actor_text, "request_id": _actor_text,
-    "zone": identifier, "gateway": identifier, "peer": identifier, "roles": _roles, "admin": boolean,
-}  # fmt: skip
+    "certificate": _actor_text,
+    "user": _actor_text,
+    "project": _actor_text,
+    "request_id": _actor_text,
+    "zone": identifier,
+    "gateway": identifier,
+    "peer": identifier,
+    "roles": _roles,
+    "admin": boolean,
+}
 _actor = or_null(map_of(_ACTOR, nulls=True))
 
 
@@ -309,8 +330,10 @@ def _operations(level: int) -> Check:
 
 _COMMON: Mapping[str, Check] = {"op": _op, "actor": _actor, "key": _key}
 _UPDATE_REFERENCE: Mapping[str, Check] = {
-    "image": check_reference, "base_version": or_null(integer(1)), "force": boolean,
-}  # fmt: skip
+    "image": check_reference,
+    "base_version": or_null(integer(1)),
+    "force": boolean,
+}
 _SESSION: Mapping[str, Check] = {"gateway": identifier, "session": uuid}
 
 _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {

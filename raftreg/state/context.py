@@ -84,9 +84,23 @@ class Context:
     """
 
     __slots__ = (
-        "_charged", "_delete", "_epoch", "_jumped", "_projects", "_put", "_relisted", "_sessions", "_touched", "get",
-        "head", "is_pruned", "last_block", "layout", "refusing", "view",
-    )  # fmt: skip
+        "_charged",
+        "_delete",
+        "_epoch",
+        "_jumped",
+        "_projects",
+        "_put",
+        "_relisted",
+        "_sessions",
+        "_touched",
+        "get",
+        "head",
+        "is_pruned",
+        "last_block",
+        "layout",
+        "refusing",
+        "view",
+    )
 
     get: Callable[[bytes], bytes | None]
     _put: Callable[[bytes, bytes], None]
@@ -343,9 +357,13 @@ class Context:
         """Append the change record for the latest revision. `body` is packed already; its field is `body_name`."""
         revision = self.head.revision
         change = {
-            "revision": revision, "time": self.head.time_us, "kind": kind, "op": command["op"], **fields,
+            "revision": revision,
+            "time": self.head.time_us,
+            "kind": kind,
+            "op": command["op"],
+            **fields,
             "actor": command.get("actor") or {},
-        }  # fmt: skip
+        }
         packed = pack(change)
         if body_name is not None and body is not None:
             # Append one pair to the packed map. A map of up to 15 pairs has their number in its first byte.

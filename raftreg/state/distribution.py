@@ -12,11 +12,13 @@ from raftreg.state.context import Context
 from raftreg.state.schema import DistributionReport, ImageDistribution, LackReason, SomeZones, Zone
 from raftreg.state.tables import View
 
-REASONS: Mapping[LackReason, str] = dict((
-    *WHY.items(),
-    ("zone_unreachable", "the zone is unreachable"),
-    ("not_reported", "the zone has not reported on it yet, or runs an older release"),
-))  # fmt: skip
+REASONS: Mapping[LackReason, str] = dict(
+    (
+        *WHY.items(),
+        ("zone_unreachable", "the zone is unreachable"),
+        ("not_reported", "the zone has not reported on it yet, or runs an older release"),
+    )
+)
 LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded", "withdrawn")
 """Waiting doesn't end these."""
 NAMES_SHOWN = 5
@@ -86,12 +88,18 @@ class _Tally:
         self._unreachable = _no_zones()
         self._images: dict[int, ImageDistribution] = {
             number: {
-                "uuid": image.uuid, "name": image.name, "zones": 0, "held": _no_zones(), "lacking": {},
-                "predecessor": _no_zones(), "equal_name": number in selection.equal_names, "complete": True,
+                "uuid": image.uuid,
+                "name": image.name,
+                "zones": 0,
+                "held": _no_zones(),
+                "lacking": {},
+                "predecessor": _no_zones(),
+                "equal_name": number in selection.equal_names,
+                "complete": True,
                 "verdicts": {},
             }
             for number, image in selection.images.items()
-        }  # fmt: skip
+        }
 
     def add(self, zone: Zone, row: holdings.Row | None, epoch: int) -> None:
         name, replaced = zone["zone"], set(row["replaced"] if row and row["epoch"] == epoch else ())
@@ -126,10 +134,15 @@ class _Tally:
         for image in images:
             image["complete"] &= image["zones"] > 0
         return {
-            "images": images, "absent": absent, "left_out": left_out, "lacking": self._lacking, "owed": self._owed,
-            "unreachable": self._unreachable, "publishers": dict.fromkeys(sorted(self._selection.publishers)),
+            "images": images,
+            "absent": absent,
+            "left_out": left_out,
+            "lacking": self._lacking,
+            "owed": self._owed,
+            "unreachable": self._unreachable,
+            "publishers": dict.fromkeys(sorted(self._selection.publishers)),
             "complete": not absent and not left_out and all(image["complete"] for image in images),
-        }  # fmt: skip
+        }
 
 
 def _no_zones() -> SomeZones:

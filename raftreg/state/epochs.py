@@ -36,9 +36,12 @@ def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     skip_to(ctx, min(max(unknown + EPOCH_IDS_SKIPPED, first), end))
     revision = ctx.next_revision()
     row: Epoch = {
-        "epoch": command["epoch"], "next_id": ctx.head.next_id, "skipped_from": unknown, "revision": revision,
+        "epoch": command["epoch"],
+        "next_id": ctx.head.next_id,
+        "skipped_from": unknown,
+        "revision": revision,
         "time": ctx.time_us,
-    }  # fmt: skip
+    }
     ctx.insert(epoch_key(command["epoch"]), pack(row))
     ctx.enter_epoch(row)
     servers.epoch_begun(ctx)

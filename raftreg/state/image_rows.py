@@ -21,12 +21,37 @@ HISTORY_BYTES_MAX = 255
 
 _LONG_LIST = 0xDC  # msgpack's mark, which two bytes of length follow, and here the mark and the length of the history
 _HISTORY_AT = 5
-_BLANK: Any = dict.fromkeys((
-    "number", "uuid", "version", "revision", "home_zone", "owner", "name", "status", "visibility", "disk_format",
-    "container_format", "min_disk", "min_ram", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
-    "protected", "os_hidden", "created_at", "updated_at", "tags", "properties", "locations", "members",
-    "attribute_versions",
-))  # fmt: skip
+_BLANK: Any = dict.fromkeys(
+    (
+        "number",
+        "uuid",
+        "version",
+        "revision",
+        "home_zone",
+        "owner",
+        "name",
+        "status",
+        "visibility",
+        "disk_format",
+        "container_format",
+        "min_disk",
+        "min_ram",
+        "size",
+        "virtual_size",
+        "checksum",
+        "os_hash_algo",
+        "os_hash_value",
+        "protected",
+        "os_hidden",
+        "created_at",
+        "updated_at",
+        "tags",
+        "properties",
+        "locations",
+        "members",
+        "attribute_versions",
+    )
+)
 _POSITIONAL = frozenset(_BLANK)
 _LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
 _UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
@@ -60,16 +85,41 @@ def compact_row(image: Image) -> bytes:
         elif rest:
             fields.append(rest)
         locations.append(fields)
-    return pack((
-        b"", image["number"], bytes.fromhex(image["uuid"].replace("-", "")), image["version"], image["revision"],
-        image["home_zone"], short(image["owner"]), image["name"], short(image["status"]), short(image["visibility"]),
-        short(image["disk_format"]), short(image["container_format"]), image["min_disk"], image["min_ram"], size,
-        image["virtual_size"], md5 and short_digits(md5), short(image["os_hash_algo"]), hashed and short_digits(hashed),
-        image["protected"], image["os_hidden"], image["created_at"], image["updated_at"] - image["created_at"],
-        image["tags"], names, values, locations, image["members"], uploaded,
-        {short(name): version for name, version in versions.items()} if versions else {},
-        len(image) > len(_POSITIONAL) and _others(image, _POSITIONAL),
-    ))  # fmt: skip
+    return pack(
+        (
+            b"",
+            image["number"],
+            bytes.fromhex(image["uuid"].replace("-", "")),
+            image["version"],
+            image["revision"],
+            image["home_zone"],
+            short(image["owner"]),
+            image["name"],
+            short(image["status"]),
+            short(image["visibility"]),
+            short(image["disk_format"]),
+            short(image["container_format"]),
+            image["min_disk"],
+            image["min_ram"],
+            size,
+            image["virtual_size"],
+            md5 and short_digits(md5),
+            short(image["os_hash_algo"]),
+            hashed and short_digits(hashed),
+            image["protected"],
+            image["os_hidden"],
+            image["created_at"],
+            image["updated_at"] - image["created_at"],
+            image["tags"],
+            names,
+            values,
+            locations,
+            image["members"],
+            uploaded,
+            {short(name): version for name, version in versions.items()} if versions else {},
+            len(image) > len(_POSITIONAL) and _others(image, _POSITIONAL),
+        )
+    )
 
 
 def _others(fields: Any, known: frozenset[str]) -> dict[str, object]:
@@ -83,10 +133,38 @@ def unpack_image(row: bytes) -> Image:
         image = unpack_row(row)
         return image
     (
-        _, number, uuid, version, revision, home_zone, owner, name, status, visibility, disk_format, container_format,
-        min_disk, min_ram, size, virtual_size, md5, algorithm, hashed, protected, hidden, created_at, updated_after,
-        tags, names, values, places, members, uploaded, versions, optional,
-    ) = unpack_row(row)  # fmt: skip
+        _,
+        number,
+        uuid,
+        version,
+        revision,
+        home_zone,
+        owner,
+        name,
+        status,
+        visibility,
+        disk_format,
+        container_format,
+        min_disk,
+        min_ram,
+        size,
+        virtual_size,
+        md5,
+        algorithm,
+        hashed,
+        protected,
+        hidden,
+        created_at,
+        updated_after,
+        tags,
+        names,
+        values,
+        places,
+        members,
+        uploaded,
+        versions,
+        optional,
+    ) = unpack_row(row)
     if type(md5) is bytes:
         md5 = md5.hex()
     if type(hashed) is bytes:
@@ -94,9 +172,14 @@ def unpack_image(row: bytes) -> Image:
     locations: list[Any] = []
     for zone, store, key, *own in places:
         at = {
-            "size": size, "md5": md5, "sha512": hashed, "status": "active", "zone": zone, "store": spelled(store),
+            "size": size,
+            "md5": md5,
+            "sha512": hashed,
+            "status": "active",
+            "zone": zone,
+            "store": spelled(store),
             "key": key.hex() if type(key) is bytes else key,
-        }  # fmt: skip
+        }
         if own:
             at.update(own[0] or ())
             if len(own) > 1:

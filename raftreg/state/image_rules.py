@@ -235,28 +235,41 @@ class ImageRules:
         return {
             "create_image": {"attributes": self.check_attributes, "properties": self.properties, "tags": self.tags},
             "update_image": {
-                "set": self.changes, "unset": self.removals, "set_members": self.members,
+                "set": self.changes,
+                "unset": self.removals,
+                "set_members": self.members,
                 "remove_members": self.member_names,
             },
-        }  # fmt: skip
+        }
 
 
 NARROW = ImageRules(
-    PROPERTIES_MAX, METADATA_BYTES_MAX, IMAGE_BYTES_MAX, ATTRIBUTES, text(TAG_CHARS_MAX, empty=False),
-    text(METADATA_BYTES_MAX), has_listed_in=False,
-)  # fmt: skip
+    PROPERTIES_MAX,
+    METADATA_BYTES_MAX,
+    IMAGE_BYTES_MAX,
+    ATTRIBUTES,
+    text(TAG_CHARS_MAX, empty=False),
+    text(METADATA_BYTES_MAX),
+    has_listed_in=False,
+)
 _any_short = text(NAME_CHARS_MAX, nul=True)
 WIDE = ImageRules(
-    1024, 256 * 1024, 512 * 1024, {**ATTRIBUTES, "name": or_null(_any_short)}, _any_short, text(256 * 1024, nul=True),
+    1024,
+    256 * 1024,
+    512 * 1024,
+    {**ATTRIBUTES, "name": or_null(_any_short)},
+    _any_short,
+    text(256 * 1024, nul=True),
     has_listed_in=True,
-)  # fmt: skip
+)
 """For what Glance accepts. The largest image takes half of a log entry."""
 _OF_ZONES = replace(
     WIDE,
     attributes={
-        **WIDE.attributes, **dict.fromkeys(("disk_format", "container_format", "os_hash_algo"), or_null(text(64))),
+        **WIDE.attributes,
+        **dict.fromkeys(("disk_format", "container_format", "os_hash_algo"), or_null(text(64))),
     },
-)  # fmt: skip
+)
 
 
 def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
@@ -275,10 +288,14 @@ _SMALL = str.maketrans("ABCDEF", "abcdef")
 _TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
 _RECORD: Mapping[str, Check] = {
     "uuid": lambda value, name: uuid(canonical(value) if type(value) is str else value, name),
-    **_OF_ZONES.attributes, "status": one_of(IMPORTED_STATUSES), **_TIMES, "tags": WIDE.tags,
-    "properties": WIDE.properties, "locations": check_locations,
+    **_OF_ZONES.attributes,
+    "status": one_of(IMPORTED_STATUSES),
+    **_TIMES,
+    "tags": WIDE.tags,
+    "properties": WIDE.properties,
+    "locations": check_locations,
     "members": lambda value, name: WIDE.members(value, name, {**_MEMBER, **_TIMES}, ("status", *_TIMES)),
-}  # fmt: skip
+}
 
 
 def check_record(value: Any, name: str, fields: Mapping[str, Check] = _RECORD) -> None:

@@ -73,9 +73,14 @@ _TRANSITIONS = {
 }
 # Copying a map is quicker than building one. The order of its fields is part of the stored format.
 _BLANK: dict[str, Any] = {
-    "number": 0, "uuid": None, "version": 1, "revision": 0, "home_zone": None, **DEFAULTS,
+    "number": 0,
+    "uuid": None,
+    "version": 1,
+    "revision": 0,
+    "home_zone": None,
+    **DEFAULTS,
     **dict.fromkeys(("created_at", "updated_at", "tags", "properties", "locations", "members", "attribute_versions")),
-}  # fmt: skip
+}
 # They describe the image's data, and are fixed once it has data.
 _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
 # The parts of an image whose length clients choose. All others but `attribute_versions` have a few bytes each.
@@ -110,9 +115,14 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
 
 
 def save_new(
-    ctx: Context, command: CreateImage | ImportImage | OfferCopy, image: Image, number: int | None = None,
-    session: Session | None = None, *, like: Image | None = None,
-) -> None:  # fmt: skip
+    ctx: Context,
+    command: CreateImage | ImportImage | OfferCopy,
+    image: Image,
+    number: int | None = None,
+    session: Session | None = None,
+    *,
+    like: Image | None = None,
+) -> None:
     """Store a new image under this number, or under the next one. Raises Refused before anything is written.
 
     `like` is a version that the registry has lost. The image keeps its server and its replicas, and the caller has
@@ -205,8 +215,11 @@ def _record(
 ) -> None:
     """Append the change record. `before` is the image's audience before the change, if it changed."""
     fields: dict[str, object] = {
-        "number": image["number"], "uuid": image["uuid"], "version": image["version"], "changed": changed,
-    }  # fmt: skip
+        "number": image["number"],
+        "uuid": image["uuid"],
+        "version": image["version"],
+        "changed": changed,
+    }
     if before is not None:
         fields["before"] = before
     if packed is None:
@@ -229,9 +242,13 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
             raise Refused("image_not_found", f"no image has {_named(ref)}")
         _require_same(tombstone, ref)
         raise Refused(
-            "image_deleted", f"the image with {_named(ref)} was deleted",
-            number=number, uuid=tombstone["uuid"], version=tombstone["version"], revision=tombstone["revision"],
-        )  # fmt: skip
+            "image_deleted",
+            f"the image with {_named(ref)} was deleted",
+            number=number,
+            uuid=tombstone["uuid"],
+            version=tombstone["version"],
+            revision=tombstone["revision"],
+        )
     image = unpack_image(packed)
     _require_same(image, ref)
     return packed, image
@@ -272,9 +289,11 @@ def _created_by(ctx: Context, sequence: int, session: Session | None) -> int:
 def _require_same(image: Mapping[str, object], ref: ImageRef) -> None:
     if ref.get("number", image["number"]) != image["number"] or ref.get("uuid", image["uuid"]) != image["uuid"]:
         raise Refused(
-            "image_mismatch", f"{_named(ref)} are not the same image; name it by one of them",
-            number=ref.get("number"), uuid=ref.get("uuid"),
-        )  # fmt: skip
+            "image_mismatch",
+            f"{_named(ref)} are not the same image; name it by one of them",
+            number=ref.get("number"),
+            uuid=ref.get("uuid"),
+        )
 
 
 def _named(ref: ImageRef) -> str:
@@ -391,15 +410,25 @@ def _note_change(before: Image, image: Image, changed: list[str]) -> None:
 
 def _written(image: Image) -> ImageWritten:
     return {
-        "number": image["number"], "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
+        "number": image["number"],
+        "uuid": image["uuid"],
+        "version": image["version"],
+        "revision": image["revision"],
         "image": image,
-    }  # fmt: skip
+    }
 
 
 def save_changed(
-    ctx: Context, command: Command, packed: bytes, before: Image, image: Image, changed: list[str],
-    *, keeps_date: bool = False, like: Image | None = None,
-) -> None:  # fmt: skip
+    ctx: Context,
+    command: Command,
+    packed: bytes,
+    before: Image,
+    image: Image,
+    changed: list[str],
+    *,
+    keeps_date: bool = False,
+    like: Image | None = None,
+) -> None:
     """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
@@ -624,13 +653,24 @@ def remove(ctx: Context, image: Image) -> None:
 def _tombstone(ctx: Context, image: Image) -> Tombstone:
     """It keeps what listings sort by, so that a listing can continue after an image that was deleted meanwhile."""
     tombstone: Tombstone = {
-        "number": image["number"], "uuid": image["uuid"], "owner": image["owner"], "visibility": image["visibility"],
-        "home_zone": image["home_zone"], "locations": image["locations"], "created_at": image["created_at"],
-        "name": image["name"], "status": image["status"], "disk_format": image["disk_format"],
-        "container_format": image["container_format"], "size": image["size"], "updated_at": image["updated_at"],
-        "version": image["version"], "revision": image["revision"], "deleted_at": ctx.time_us,
+        "number": image["number"],
+        "uuid": image["uuid"],
+        "owner": image["owner"],
+        "visibility": image["visibility"],
+        "home_zone": image["home_zone"],
+        "locations": image["locations"],
+        "created_at": image["created_at"],
+        "name": image["name"],
+        "status": image["status"],
+        "disk_format": image["disk_format"],
+        "container_format": image["container_format"],
+        "size": image["size"],
+        "updated_at": image["updated_at"],
+        "version": image["version"],
+        "revision": image["revision"],
+        "deleted_at": ctx.time_us,
         "holders": holders(image),
-    }  # fmt: skip
+    }
     if "imported" in image and "outlives_import" not in image:
         tombstone["imported"] = list(image["imported"])
     if "imported" in image and ctx.head.level >= backups.LEVEL:

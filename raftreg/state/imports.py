@@ -120,9 +120,10 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
     if "changed_here" in start:
         if mark != command["mark"]:
             raise Refused(
-                "changed_here", "the image was changed both in Glance and here; it stays as it is here",
+                "changed_here",
+                "the image was changed both in Glance and here; it stays as it is here",
                 attributes=_differences(before, record),
-            )  # fmt: skip
+            )
         return _Plan("unchanged", before, before, [])
     image = _with_copies(ctx, start, _marked(_following(start, record), command), given)
     return _Plan("unchanged" if image == before else "updated", before, image, [])
@@ -145,9 +146,11 @@ def _exportable(image: Image) -> Mapping[str, Any]:
     """Glance takes no property with its own prefix, dates the members itself, and has them for shared images only."""
     members = image["members"] if image["visibility"] == "shared" else {}
     return {
-        **image, "tags": sorted(image["tags"]), "members": {name: one["status"] for name, one in members.items()},
+        **image,
+        "tags": sorted(image["tags"]),
+        "members": {name: one["status"] for name, one in members.items()},
         "properties": {name: value for name, value in image["properties"].items() if not name.startswith("os_glance")},
-    }  # fmt: skip
+    }
 
 
 def _joined(before: Image, command: ImportImage) -> Image:
@@ -177,10 +180,21 @@ def _image_of(ctx: Context, command: ImportImage) -> Image:
     # Consumers of the feed keep the highest version of a UUID. That of a withdrawn image was below this one.
     version = ctx.head.revision + 1
     image = {
-        "number": 0, "version": version, "revision": 0, "home_zone": zone, **DEFAULTS, "tags": [], "properties": {},
-        **given, "uuid": canonical(given["uuid"]), "locations": [], "members": members, "attribute_versions": {},
-        "listed_in": [zone], "imported": {zone: command["mark"]},
-    }  # fmt: skip
+        "number": 0,
+        "version": version,
+        "revision": 0,
+        "home_zone": zone,
+        **DEFAULTS,
+        "tags": [],
+        "properties": {},
+        **given,
+        "uuid": canonical(given["uuid"]),
+        "locations": [],
+        "members": members,
+        "attribute_versions": {},
+        "listed_in": [zone],
+        "imported": {zone: command["mark"]},
+    }
     if image["uuid"] != given["uuid"]:
         image["spelling"] = given["uuid"]
     if image["owner"] is None:
@@ -217,9 +231,11 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     if wrong or not (exists or is_proven or _is_of_one_glance(ctx, command, before, record)):
         why = f"another {' and '.join(wrong)}" if wrong else "no hash shows that both have the same data"
         raise Refused(
-            "uuid_taken", f"image {before['number']} has this UUID too, and {why}; give one of them a new UUID",
-            uuid=before["uuid"], number=before["number"],
-        )  # fmt: skip
+            "uuid_taken",
+            f"image {before['number']} has this UUID too, and {why}; give one of them a new UUID",
+            uuid=before["uuid"],
+            number=before["number"],
+        )
     differs = [name for name in differs if name not in _HASHES]
     if exists:
         return _Plan("exists", before, before, differs)
@@ -437,11 +453,15 @@ def unfinished(
         row = unpack_image(packed) if live else unpack(packed)
         size += len(packed)
         marks: Any = row.get("imported" if live else "marks", {})
-        page.append({
-            "uuid": row["uuid"], "number": row["number"], "mark": marks.get(zone),
-            "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
-            "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
-        })  # fmt: skip
+        page.append(
+            {
+                "uuid": row["uuid"],
+                "number": row["number"],
+                "mark": marks.get(zone),
+                "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
+                "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
+            }
+        )
         if "exported" in row and row["home_zone"] == zone:
             page[-1]["exported"] = True
     return page, None

@@ -26,9 +26,11 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
         raise Refused("data_already_there", f"the data under key {key} have other hashes than the image", key=key)
     new: Location = {**old, "md5": old["md5"] or md5, "sha512": sha512}
     image: Image = {
-        **before, "checksum": before["checksum"] or md5, "attribute_versions": dict(before["attribute_versions"]),
+        **before,
+        "checksum": before["checksum"] or md5,
+        "attribute_versions": dict(before["attribute_versions"]),
         "locations": [new if at is old else at for at in before["locations"]],
-    }  # fmt: skip
+    }
     if not image["os_hash_value"]:
         image["os_hash_algo"], image["os_hash_value"] = "sha512", sha512
     return image, [name for name in (*_ATTRIBUTES, "locations") if image.get(name) != before.get(name)]

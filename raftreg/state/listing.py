@@ -44,10 +44,27 @@ RARE_ROWS_MAX = 100
 
 SORT_KEYS = (*SORTS, "uuid", "number")
 EQUAL = (
-    "name", "member", "member_status", "tag", "owner", "home_zone", "data_zone", "listed_in", "size", "status",
-    "container_format", "disk_format", "visibility", "checksum", "os_hash_algo", "os_hash_value", "min_disk", "min_ram",
-    "protected", "os_hidden",
-)  # fmt: skip
+    "name",
+    "member",
+    "member_status",
+    "tag",
+    "owner",
+    "home_zone",
+    "data_zone",
+    "listed_in",
+    "size",
+    "status",
+    "container_format",
+    "disk_format",
+    "visibility",
+    "checksum",
+    "os_hash_algo",
+    "os_hash_value",
+    "min_disk",
+    "min_ram",
+    "protected",
+    "os_hidden",
+)
 """Filters by one value, starting with the most selective. Those with an index come first."""
 BETWEEN = ("size", "created_at", "updated_at")
 """Filters by a range: NAME_min, NAME_max."""
@@ -139,9 +156,14 @@ def _row(view: View, marker: int) -> Image | Tombstone:
 
 
 def _page_along(
-    view: View, layout: Layout, path: _Path, wanted: _Wanted, after: Image | Tombstone | None, descending: bool,
+    view: View,
+    layout: Layout,
+    path: _Path,
+    wanted: _Wanted,
+    after: Image | Tombstone | None,
+    descending: bool,
     limit: int,
-) -> tuple[list[Image], int | None]:  # fmt: skip
+) -> tuple[list[Image], int | None]:
     page: list[Image] = []
     number = 0
     start, end = path.range(None if after is None else path.place(after), descending)

@@ -69,8 +69,9 @@ def check_right(zone: str | None, location: Location, what: str) -> None:
     raise Refused(
         "forbidden",
         f"the copy in zone {location['zone']} can be {what} by a gateway of that zone only, not by one of {zone}",
-        key=location["key"], zone=location["zone"],
-    )  # fmt: skip
+        key=location["key"],
+        zone=location["zone"],
+    )
 
 
 def check_last_copy(before: Image, image: Image) -> None:
@@ -113,4 +114,4 @@ def check_data(before: Image | None, image: Image) -> None:
                     f"the copy in zone {location['zone']} has the {name} {location[name]}, "  # type: ignore[literal-required]
                     f"the image has {wanted}: data of an active image do not change",
                     key=location["key"],
-                )  # fmt: skip
+                )

@@ -30,9 +30,12 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
         ctx.record("metadef", command, {"namespace": name, "metadef": None})
         return {"namespace": name, "changed": True, "revision": revision}
     new: Metadef = {
-        "namespace": name, "revision": revision, "created_at": ctx.time_us if old is None else old["created_at"],
-        "updated_at": ctx.time_us, "definition": definition,
-    }  # fmt: skip
+        "namespace": name,
+        "revision": revision,
+        "created_at": ctx.time_us if old is None else old["created_at"],
+        "updated_at": ctx.time_us,
+        "definition": definition,
+    }
     packed = pack(new)
     ctx.put(metadef_key(name), packed)
     ctx.record("metadef", command, {"namespace": name}, "metadef", packed)

@@ -47,9 +47,14 @@ def grant_block(ctx: Context, command: GrantBlock) -> BlockGranted:
         _seal(ctx, session["blocks"].pop(0))
     last = first + command["size"] - 1
     block: Block = {
-        "first": first, "last": last, "gateway": session["gateway"], "zone": session["zone"],
-        "session": session["session"], "token": session["token"], "sealed": False,
-    }  # fmt: skip
+        "first": first,
+        "last": last,
+        "gateway": session["gateway"],
+        "zone": session["zone"],
+        "session": session["session"],
+        "token": session["token"],
+        "sealed": False,
+    }
     session["blocks"].append(first)
     ctx.touch(session)
     ctx.head.blocks += 1
@@ -107,9 +112,14 @@ def skip_to(ctx: Context, next_id: int) -> bytes | None:
     if next_id <= first:
         return None
     block: Block = {
-        "first": first, "last": next_id - 1, "gateway": None, "zone": None, "session": None, "token": 0,
+        "first": first,
+        "last": next_id - 1,
+        "gateway": None,
+        "zone": None,
+        "session": None,
+        "token": 0,
         "sealed": False,
-    }  # fmt: skip
+    }
     packed = pack(block)
     ctx.insert(block_key(first), packed)
     ctx.head.blocks += 1
@@ -126,8 +136,9 @@ def check_floor(ctx: Context, highest: int) -> None:
             f"the gateway knows image number {highest}, {beyond} above what is issued next; at most {FLOOR_RAISE_MAX} "
             f"are skipped for a report: restore once more with --id-floor {highest + 1}, or give the gateway a new "
             "store if its own is damaged",
-            number=highest, next_id=ctx.head.next_id,
-        )  # fmt: skip
+            number=highest,
+            next_id=ctx.head.next_id,
+        )
 
 
 def raise_floor(ctx: Context, command: Command, highest: int) -> None:

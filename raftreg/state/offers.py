@@ -20,8 +20,15 @@ from raftreg.state.zones import require_zone
 
 _WITH_DATA = ("active", "deactivated")
 _OF_DATA = (
-    "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "disk_format", "container_format",
-)  # fmt: skip
+    "status",
+    "size",
+    "virtual_size",
+    "checksum",
+    "os_hash_algo",
+    "os_hash_value",
+    "disk_format",
+    "container_format",
+)
 
 
 def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
@@ -42,11 +49,19 @@ def _image_of(command: OfferCopy) -> Image:
     given, zone = command["image"], command["zone"]
     known = {"size": None, "md5": None, "sha512": None}
     fields = {
-        "number": command["number"], "version": 1, "revision": 0, "home_zone": command["home"], **DEFAULTS, "tags": [],
-        "properties": {}, **given, "uuid": canonical(given["uuid"]), "attribute_versions": {},
+        "number": command["number"],
+        "version": 1,
+        "revision": 0,
+        "home_zone": command["home"],
+        **DEFAULTS,
+        "tags": [],
+        "properties": {},
+        **given,
+        "uuid": canonical(given["uuid"]),
+        "attribute_versions": {},
         "locations": [{**known, **at, "status": "active"} for at in given.get("locations", ())],
         "members": {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()},
-    }  # fmt: skip
+    }
     image = cast(Image, fields)
     for location in image["locations"]:
         location.pop("prefetched", None)

@@ -61,8 +61,11 @@ def _add(row: Project, what: Literal["images", "bytes"], more: int, most: int | 
             "quota_exceeded",
             f"project {row['project']} has {row[what]} of {most} {what} and would have {row[what] + more}; delete "
             f"images, or have an administrator raise its quota",
-            project=row["project"], quota=most, used=row[what], of=what,
-        )  # fmt: skip
+            project=row["project"],
+            quota=most,
+            used=row[what],
+            of=what,
+        )
     row[what] += more
 
 

@@ -89,9 +89,14 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
         return None
     holders = awaited(view, tombstone)
     return {
-        "deleted": True, "number": tombstone["number"], "uuid": tombstone["uuid"], "version": tombstone["version"],
-        "revision": tombstone["revision"], "deleted_at": tombstone["deleted_at"], "holders": holders,
-    }  # fmt: skip
+        "deleted": True,
+        "number": tombstone["number"],
+        "uuid": tombstone["uuid"],
+        "version": tombstone["version"],
+        "revision": tombstone["revision"],
+        "deleted_at": tombstone["deleted_at"],
+        "holders": holders,
+    }
 
 
 def awaited(view: View, tombstone: Tombstone) -> list[str]:
@@ -339,9 +344,19 @@ def counts(view: View) -> dict[str, int]:
     """Return the number of rows of each kind, the next image number, the revision, and other counters of the head."""
     head: Head = read_head(view)
     names = (
-        "images", "tombstones", "changes", "keys", "zones", "gateways", "sessions", "blocks", "projects",
-        "next_id", "revision",
-        "floor", "time_us",
-    )  # fmt: skip
+        "images",
+        "tombstones",
+        "changes",
+        "keys",
+        "zones",
+        "gateways",
+        "sessions",
+        "blocks",
+        "projects",
+        "next_id",
+        "revision",
+        "floor",
+        "time_us",
+    )
     counted: dict[str, Any] = {name: getattr(head, name) for name in names}
     return counted

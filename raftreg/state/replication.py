@@ -310,10 +310,14 @@ def report(view: View, now_us: int) -> RulesReport:
         images, size, missing, missing_size = (min(n, NUMBER_MAX) for n in _sums(view, _SUMS + name.encode()))
         oldest = next(_places(view, name, b""), None)
         rules[name] = {
-            "rule": rule, "images": images, "bytes": size, "missing": missing, "missing_bytes": missing_size,
+            "rule": rule,
+            "images": images,
+            "bytes": size,
+            "missing": missing,
+            "missing_bytes": missing_size,
             "oldest_missing_s": None if oldest is None else max(0, now_us - int.from_bytes(oldest[:8], "big")) / 1e6,
             "without_data": _sums(view, _OF_VOLUMES + name.encode())[0],
-        }  # fmt: skip
+        }
     return {"rules": rules, "applying": view.get(PASS) is not None}
 
 

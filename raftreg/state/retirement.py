@@ -49,9 +49,10 @@ def check(view: View, name: str, new_home: str) -> Zone:
         raise Refused("invalid", f"zone {name} can't be its own new home; name another zone")
     if get_zone(view, new_home) is None:
         raise Refused(
-            "zone_not_found", f"the new home {new_home} is not registered; `raftreg zone list` has all zones",
+            "zone_not_found",
+            f"the new home {new_home} is not registered; `raftreg zone list` has all zones",
             zone=new_home,
-        )  # fmt: skip
+        )
     if is_retired(view, new_home):
         raise Refused("zone_retired", f"the new home {new_home} is retired; name another zone", zone=new_home)
     return zone
@@ -146,8 +147,13 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
         rehomed += "home_zone" in changed
         copies_removed += len(before["locations"]) - len(image["locations"])
         if image.get("lost_with") == name and _lacks_data(view, image):
-            lost.append({
-                "number": image["number"], "uuid": image["uuid"], "name": image["name"], "owner": image["owner"],
-                "size": image["size"],
-            })  # fmt: skip
+            lost.append(
+                {
+                    "number": image["number"],
+                    "uuid": image["uuid"],
+                    "name": image["name"],
+                    "owner": image["owner"],
+                    "size": image["size"],
+                }
+            )
     return {"zone": zone, "rehomed": rehomed, "copies_removed": copies_removed, "lost": lost, "next": following}

@@ -27,8 +27,11 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     if (role, name) not in known and len(known) >= REVOCATIONS_MAX:
         raise Refused("too_many_revocations", f"certificates of {REVOCATIONS_MAX} names are revoked, which is the most")
     revocation: Revocation = {
-        "role": role, "name": name, "issued_until": command["issued_until"], "signature": command["signature"],
-    }  # fmt: skip
+        "role": role,
+        "name": name,
+        "issued_until": command["issued_until"],
+        "signature": command["signature"],
+    }
     if known.get((role, name)) == revocation:
         return {"revocation": revocation, "fenced": False, "revision": ctx.head.revision}
     known[role, name] = revocation

@@ -95,7 +95,7 @@ def _is_from_older_epoch(ctx: Context, command: OpenSession) -> bool:
             f"gateway {command['gateway']} was acknowledged in an epoch {acked} that this cluster, in its epoch "
             f"{epoch}, never was in: restore it once more with --epoch {acked + 1} or higher",
             epoch=epoch,
-        )  # fmt: skip
+        )
     return 0 < acked < epoch
 
 
@@ -140,11 +140,19 @@ def _begin(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | N
     save_gateway(ctx, gateway)
     session = ctx.new_session(
         {
-            "session": command["session"], "gateway": command["gateway"], "zone": command["zone"],
-            "token": gateway["token"], "last_sequence": 0, "last_hash": CHAIN_START, "opened_at": ctx.time_us,
-            "fenced": None, "blocks": blocks, "follows": older["session"] if older is not None else None, "lacked": 0,
+            "session": command["session"],
+            "gateway": command["gateway"],
+            "zone": command["zone"],
+            "token": gateway["token"],
+            "last_sequence": 0,
+            "last_hash": CHAIN_START,
+            "opened_at": ctx.time_us,
+            "fenced": None,
+            "blocks": blocks,
+            "follows": older["session"] if older is not None else None,
+            "lacked": 0,
         }
-    )  # fmt: skip
+    )
     ctx.head.sessions += 1
     _record(ctx, command, session)
     return session
@@ -157,23 +165,39 @@ def _unknown(ctx: Context, command: OpenSession) -> SessionOpened:
 def _state(ctx: Context, session: Session) -> SessionOpened:
     before = ctx.session(session["follows"]) if session["follows"] is not None else None
     return _opened(
-        ctx, session["session"], session["last_sequence"], session["last_hash"], token=session["token"],
+        ctx,
+        session["session"],
+        session["last_sequence"],
+        session["last_hash"],
+        token=session["token"],
         diverged=session["fenced"] is not None,
         follows=None if before is None else {"session": before["session"], "last_sequence": before["last_sequence"]},
-    )  # fmt: skip
+    )
 
 
 def _opened(
-    ctx: Context, session: str, last_sequence: int, last_hash: bytes, *, token: int, diverged: bool,
+    ctx: Context,
+    session: str,
+    last_sequence: int,
+    last_hash: bytes,
+    *,
+    token: int,
+    diverged: bool,
     follows: SessionBefore | None,
-) -> SessionOpened:  # fmt: skip
+) -> SessionOpened:
     epoch = ctx.epoch()
     opened: SessionOpened = {
-        "session": session, "last_sequence": last_sequence, "last_hash": last_hash,
-        "token": token, "diverged": diverged, "follows": follows,
-        "epoch": epoch["epoch"], "epoch_revision": epoch["revision"], "epoch_began": epoch["time"],
+        "session": session,
+        "last_sequence": last_sequence,
+        "last_hash": last_hash,
+        "token": token,
+        "diverged": diverged,
+        "follows": follows,
+        "epoch": epoch["epoch"],
+        "epoch_revision": epoch["revision"],
+        "epoch_began": epoch["time"],
         "revision": ctx.head.revision,
-    }  # fmt: skip
+    }
     if ctx.head.level >= NEWER["session_operation.ahead"]:
         opened["window"] = SESSION_WINDOW_AHEAD
     return opened
@@ -228,10 +252,14 @@ def fence(ctx: Context, command: Command, session: Session, reason: Fenced) -> N
 def _record(ctx: Context, command: Command, session: Session) -> None:
     ctx.next_revision()
     fields = {
-        "session": session["session"], "gateway": session["gateway"], "zone": session["zone"],
-        "token": session["token"], "last_sequence": session["last_sequence"], "fenced": session["fenced"],
+        "session": session["session"],
+        "gateway": session["gateway"],
+        "zone": session["zone"],
+        "token": session["token"],
+        "last_sequence": session["last_sequence"],
+        "fenced": session["fenced"],
         "lacked": session["lacked"],
-    }  # fmt: skip
+    }
     ctx.record("session", command, fields)
 
 
@@ -254,9 +282,10 @@ def session_operation(ctx: Context, command: SessionOperation) -> OperationAppli
     sequence, last = command["sequence"], session["last_sequence"]
     if sequence > last + 1:
         raise Refused(
-            "sequence_gap", f"operation {sequence} came before {last + 1}; send the ones between first",
+            "sequence_gap",
+            f"operation {sequence} came before {last + 1}; send the ones between first",
             last_sequence=last,
-        )  # fmt: skip
+        )
     if sequence <= last:
         return _replay(ctx, command, session)
     if command["previous_hash"] != session["last_hash"]:
@@ -269,9 +298,11 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
     stored = ctx.session_result(session["session"], sequence)
     if stored is None and ctx.head.level >= 2:
         raise Refused(
-            "session_diverged", f"operation {sequence} is too old to tell whether it is what this session holds",
-            sequence=sequence, last_sequence=session["last_sequence"],
-        )  # fmt: skip
+            "session_diverged",
+            f"operation {sequence} is too old to tell whether it is what this session holds",
+            sequence=sequence,
+            last_sequence=session["last_sequence"],
+        )
     if stored is None or stored.hash != hash16(command["previous_hash"] + command["payload"]):
         raise _diverged(ctx, command, session)
     return {"sequence": sequence, "result": with_current_images(ctx, stored.result), "replayed": True}
@@ -280,15 +311,17 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
 def _diverged(ctx: Context, command: SessionOperation, session: Session) -> Refused:
     if command.get("ahead"):
         return Refused(
-            "sequence_gap", f"operation {command['sequence']} does not follow those before it; send it without `ahead`",
+            "sequence_gap",
+            f"operation {command['sequence']} does not follow those before it; send it without `ahead`",
             last_sequence=session["last_sequence"],
-        )  # fmt: skip
+        )
     fence(ctx, command, session, "diverged")
     return Refused(
         "session_diverged",
         f"operation {command['sequence']} is not what this session holds (or is too old to tell); it is fenced now",
-        sequence=command["sequence"], last_sequence=session["last_sequence"],
-    )  # fmt: skip
+        sequence=command["sequence"],
+        last_sequence=session["last_sequence"],
+    )
 
 
 def _advance(ctx: Context, command: SessionOperation, session: Session) -> OperationApplied:

@@ -196,10 +196,22 @@ def new_project(project: str) -> Project:
 # -- head ---------------------------------------------------------------------------------------------------------
 
 COUNTERS = (
-    "level", "raising",
-    "time_us", "next_id", "revision", "floor", "images", "tombstones", "changes", "keys", "zones", "gateways",
-    "sessions", "blocks", "projects",
-)  # fmt: skip
+    "level",
+    "raising",
+    "time_us",
+    "next_id",
+    "revision",
+    "floor",
+    "images",
+    "tombstones",
+    "changes",
+    "keys",
+    "zones",
+    "gateways",
+    "sessions",
+    "blocks",
+    "projects",
+)
 
 
 class DamagedHead(Exception):
@@ -255,17 +267,41 @@ class Head:
     def counters(self) -> list[int]:
         """The part of the head that the digest covers. The applied index depends on how commands are batched."""
         return [
-            self.level, self.raising,
-            self.time_us, self.next_id, self.revision, self.floor, self.images, self.tombstones, self.changes,
-            self.keys, self.zones, self.gateways, self.sessions, self.blocks, self.projects,
-        ]  # fmt: skip
+            self.level,
+            self.raising,
+            self.time_us,
+            self.next_id,
+            self.revision,
+            self.floor,
+            self.images,
+            self.tombstones,
+            self.changes,
+            self.keys,
+            self.zones,
+            self.gateways,
+            self.sessions,
+            self.blocks,
+            self.projects,
+        ]
 
     def restore(self, counters: list[int]) -> None:
         (
-            self.level, self.raising,
-            self.time_us, self.next_id, self.revision, self.floor, self.images, self.tombstones, self.changes,
-            self.keys, self.zones, self.gateways, self.sessions, self.blocks, self.projects,
-        ) = counters  # fmt: skip
+            self.level,
+            self.raising,
+            self.time_us,
+            self.next_id,
+            self.revision,
+            self.floor,
+            self.images,
+            self.tombstones,
+            self.changes,
+            self.keys,
+            self.zones,
+            self.gateways,
+            self.sessions,
+            self.blocks,
+            self.projects,
+        ) = counters
 
     @property
     def format(self) -> int:
@@ -552,9 +588,12 @@ def index_keys(image: Image, plan: IndexPlan = _ALL_INDEXES) -> list[bytes]:
 
 # The attribute from which a scope's values are derived, where its name differs.
 _MADE_OF = {
-    "tag": "tags", "data_zone": "locations", "data_key": "locations", "member": "visibility",
+    "tag": "tags",
+    "data_zone": "locations",
+    "data_key": "locations",
+    "member": "visibility",
     "member_status": "visibility",
-}  # fmt: skip
+}
 
 
 @functools.lru_cache(maxsize=256)

@@ -151,11 +151,16 @@ def _check_indexes(view: View, images: list[Image], data_keys: bool) -> None:
 
 def _check_counters(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
     counted = {
-        "images": len(images), "tombstones": len(tombstones), "changes": len(_keys(view, CHANGES)),
-        "keys": len(_keys(view, KEYS)), "zones": len(_keys(view, ZONES)), "gateways": len(_keys(view, GATEWAYS)),
-        "sessions": len(_keys(view, SESSIONS)), "blocks": len(_keys(view, BLOCKS)),
+        "images": len(images),
+        "tombstones": len(tombstones),
+        "changes": len(_keys(view, CHANGES)),
+        "keys": len(_keys(view, KEYS)),
+        "zones": len(_keys(view, ZONES)),
+        "gateways": len(_keys(view, GATEWAYS)),
+        "sessions": len(_keys(view, SESSIONS)),
+        "blocks": len(_keys(view, BLOCKS)),
         "projects": len(_keys(view, PROJECTS)),
-    }  # fmt: skip
+    }
     for name, count in counted.items():
         assert getattr(head, name) == count, f"counter {name} is {getattr(head, name)}, there are {count} rows"
     for row in (*images, *tombstones):

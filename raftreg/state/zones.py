@@ -108,9 +108,14 @@ def _zone_or_new(ctx: Context, zone: str) -> Zone:
         if ctx.head.zones >= ZONES_MAX:
             raise Refused("too_many_zones", f"{ZONES_MAX} zones are registered, which is the most")
         row = {
-            "zone": zone, "version": 0, "endpoint": None, "capabilities": {}, "live": False, "since": ctx.time_us,
+            "zone": zone,
+            "version": 0,
+            "endpoint": None,
+            "capabilities": {},
+            "live": False,
+            "since": ctx.time_us,
             "gateways": {},
-        }  # fmt: skip
+        }
     return row
 
 

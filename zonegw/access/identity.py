@@ -62,6 +62,11 @@ class Identity:
     def actor(self, zone: str, gateway: str, request_id: str | None) -> Actor:
         """The identity as commands carry it, for audit."""
         return {
-            "user": self.user, "project": self.project, "zone": zone, "gateway": gateway, "request_id": request_id,
-            "roles": sorted(self.roles)[:ACTOR_ROLES_MAX], "admin": self.is_admin,
-        }  # fmt: skip
+            "user": self.user,
+            "project": self.project,
+            "zone": zone,
+            "gateway": gateway,
+            "request_id": request_id,
+            "roles": sorted(self.roles)[:ACTOR_ROLES_MAX],
+            "admin": self.is_admin,
+        }

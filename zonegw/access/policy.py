@@ -37,9 +37,13 @@ class Policy:
     """
 
     def __init__(
-        self, overrides: Mapping[str, Any] | None = None, file: Path | None = None,
-        directories: Sequence[Path] | None = None, *, enforce_new_defaults: bool = True,
-    ) -> None:  # fmt: skip
+        self,
+        overrides: Mapping[str, Any] | None = None,
+        file: Path | None = None,
+        directories: Sequence[Path] | None = None,
+        *,
+        enforce_new_defaults: bool = True,
+    ) -> None:
         self.file = file
         self.version = 0  # rises with each `reload`
         self.directories = policy_files.directories_beside(file) if directories is None else directories

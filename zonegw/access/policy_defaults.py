@@ -13,16 +13,34 @@ _OWN_OR_SHARED_READER = f"{_ADMIN} or role:reader and (project_id:%(project_id)s
 
 _SEES_NAMESPACE = f"{_ADMIN} or (role:reader and (project_id:%(project_id)s or 'public':%(visibility)s))"
 _METADEF_READS = (
-    "get_metadef_namespace", "get_metadef_object", "get_metadef_objects", "get_metadef_property",
-    "get_metadef_properties", "get_metadef_tag", "get_metadef_tags", "get_metadef_resource_type",
+    "get_metadef_namespace",
+    "get_metadef_object",
+    "get_metadef_objects",
+    "get_metadef_property",
+    "get_metadef_properties",
+    "get_metadef_tag",
+    "get_metadef_tags",
+    "get_metadef_resource_type",
     "list_metadef_resource_types",
-)  # fmt: skip
+)
 _METADEF_WRITES = (
-    "add_metadef_namespace", "modify_metadef_namespace", "delete_metadef_namespace", "add_metadef_object",
-    "modify_metadef_object", "delete_metadef_object", "add_metadef_property", "modify_metadef_property",
-    "remove_metadef_property", "add_metadef_tag", "add_metadef_tags", "modify_metadef_tag", "delete_metadef_tag",
-    "delete_metadef_tags", "add_metadef_resource_type_association", "remove_metadef_resource_type_association",
-)  # fmt: skip
+    "add_metadef_namespace",
+    "modify_metadef_namespace",
+    "delete_metadef_namespace",
+    "add_metadef_object",
+    "modify_metadef_object",
+    "delete_metadef_object",
+    "add_metadef_property",
+    "modify_metadef_property",
+    "remove_metadef_property",
+    "add_metadef_tag",
+    "add_metadef_tags",
+    "modify_metadef_tag",
+    "delete_metadef_tag",
+    "delete_metadef_tags",
+    "add_metadef_resource_type_association",
+    "remove_metadef_resource_type_association",
+)
 
 DEFAULTS: Mapping[str, str] = {
     "default": "",
@@ -78,10 +96,25 @@ ONLY_IN_GLANCE: Mapping[str, str] = {
 """No request to a gateway needs these, but a file may have them and refer to them."""
 
 _OPEN_BEFORE = (
-    "add_image", "get_image", "get_images", "modify_image", "delete_image", "communitize_image", "upload_image",
-    "download_image", "deactivate", "reactivate", "delete_image_location", "get_image_location", "set_image_location",
-    "add_member", "get_member", "get_members", "modify_member", "delete_member",
-)  # fmt: skip
+    "add_image",
+    "get_image",
+    "get_images",
+    "modify_image",
+    "delete_image",
+    "communitize_image",
+    "upload_image",
+    "download_image",
+    "deactivate",
+    "reactivate",
+    "delete_image_location",
+    "get_image_location",
+    "set_image_location",
+    "add_member",
+    "get_member",
+    "get_members",
+    "modify_member",
+    "delete_member",
+)
 DEPRECATED: Mapping[str, str] = {
     **dict.fromkeys(_OPEN_BEFORE, "rule:default"),
     **dict.fromkeys(("get_metadef_namespaces", *_METADEF_READS), "rule:metadef_default"),

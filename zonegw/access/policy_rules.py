@@ -187,9 +187,14 @@ def _terms(check: Check, *, under_not: bool = True) -> Iterator[Check]:
 def _better_rule(rule: str) -> str:
     better = plain(rule).strip('" ')
     for wrong, right in (
-        (r"\s*[:=]+\s*", ":"), (r"\s*(\|+|,)\s*", " or "), (r"\s*&+\s*", " and "), (r"(%\(\w+\))(?!s)", r"\1s"),
-        (r"^(\w+)$", r"role:\1"), (r"\s+(and|or)$", ""), (r"\b(and|or|not)\(", r"\1 ("),
-    ):  # fmt: skip
+        (r"\s*[:=]+\s*", ":"),
+        (r"\s*(\|+|,)\s*", " or "),
+        (r"\s*&+\s*", " and "),
+        (r"(%\(\w+\))(?!s)", r"\1s"),
+        (r"^(\w+)$", r"role:\1"),
+        (r"\s+(and|or)$", ""),
+        (r"\b(and|or|not)\(", r"\1 ("),
+    ):
         better = re.sub(wrong, right, better)
     if better and (better == "!" or str(_parsed(better)) != "!"):
         return f'did you mean "{better}"?'

@@ -16,10 +16,28 @@ OF_ACCESS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id
 """The fields that follow from owner, visibility and members. Most policies use no others."""
 _RENAMED = {"id": "uuid", "image_id": "uuid", "project_id": "owner", "tenant": "owner"}
 ATTRIBUTES = OF_ACCESS | {
-    "id", "image_id", "name", "status", "created_at", "updated_at", "min_disk", "min_ram", "protected", "os_hidden",
-    "checksum", "os_hash_algo", "os_hash_value", "disk_format", "container_format", "size", "virtual_size", "tags",
-    "uuid", "number", "home_zone",
-}  # fmt: skip
+    "id",
+    "image_id",
+    "name",
+    "status",
+    "created_at",
+    "updated_at",
+    "min_disk",
+    "min_ram",
+    "protected",
+    "os_hidden",
+    "checksum",
+    "os_hash_algo",
+    "os_hash_value",
+    "disk_format",
+    "container_format",
+    "size",
+    "virtual_size",
+    "tags",
+    "uuid",
+    "number",
+    "home_zone",
+}
 """The fields of an image beside its custom properties. Glance lacks `tenant` and the last three."""
 _WITHOUT_TARGET = ("tasks_api_access", "stores_info_detail", "cache_list", "cache_clean", "cache_prune")
 
@@ -28,11 +46,16 @@ def credentials(who: Identity) -> dict[str, Any]:
     """The policy values of oslo.context, without those that are unknown since an earlier release checked the token."""
     service = who.service
     found = {
-        "user_id": who.user, "project_id": who.project, "roles": sorted(who.roles), "domain_id": None,
-        "system_scope": None, "service_roles": sorted(service.roles if service else who.service_roles),
+        "user_id": who.user,
+        "project_id": who.project,
+        "roles": sorted(who.roles),
+        "domain_id": None,
+        "system_scope": None,
+        "service_roles": sorted(service.roles if service else who.service_roles),
         # For older files.
-        "tenant": who.project, "is_admin": who.is_admin,
-    }  # fmt: skip
+        "tenant": who.project,
+        "is_admin": who.is_admin,
+    }
     if who.scope is not None:
         found |= asdict(who.scope)
     if service is not None or not who.service_roles:

@@ -35,9 +35,18 @@ _IS_CACHED = web.RequestKey("is_cached", bool)
 # Of one address in one iteration of the event loop. They take a quarter of a millisecond.
 _HEALTH_CHECKS_AT_ONCE = 4
 # Canonical paths that need no token.
-OPEN_ROUTES = frozenset({
-    "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}", *page.ROUTES,
-})  # fmt: skip
+OPEN_ROUTES = frozenset(
+    {
+        "/",
+        "/versions",
+        "/v2",
+        "/healthcheck",
+        *PROBE_PATHS,
+        "/zonegw/v1/openapi.json",
+        "/{other}",
+        *page.ROUTES,
+    }
+)
 _WRITES = frozenset({"POST", "PUT", "PATCH", "DELETE"})
 # After these answers, OpenStack's clients send a request again by themselves.
 _REPEATED = (401, 503)

@@ -36,9 +36,18 @@ from zonegw.metrics import GatewayMetrics
 
 
 def images_routes(
-    config: Config, metrics: GatewayMetrics, downloads: Downloads, *, images: Images, data: ImageData,
-    metadefs: Metadefs, imports: Imports, stores: StoreNames, cache: CacheV2, encryption_keys: EncryptionKeys,
-) -> list[web.RouteDef]:  # fmt: skip
+    config: Config,
+    metrics: GatewayMetrics,
+    downloads: Downloads,
+    *,
+    images: Images,
+    data: ImageData,
+    metadefs: Metadefs,
+    imports: Imports,
+    stores: StoreNames,
+    cache: CacheV2,
+    encryption_keys: EncryptionKeys,
+) -> list[web.RouteDef]:
     """The routes that work on the zone's database."""
     limits, links = config.limits, Links(config.public_url, config.trusted_proxies)
     importing = ImportV2(images, data, imports, stores, limits)
@@ -59,9 +68,14 @@ def images_routes(
 
 
 def build_images_app(
-    config: Config, status: Status, metrics: GatewayMetrics, routes: list[web.RouteDef], *,
-    authenticator: Authenticator, answers: Answers,
-) -> web.Application:  # fmt: skip
+    config: Config,
+    status: Status,
+    metrics: GatewayMetrics,
+    routes: list[web.RouteDef],
+    *,
+    authenticator: Authenticator,
+    answers: Answers,
+) -> web.Application:
     """The application of one gateway, with the `images_routes`."""
     links = Links(config.public_url, config.trusted_proxies)
     admission = ImagesAdmission(config, status, metrics, authenticator, answers)

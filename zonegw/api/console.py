@@ -61,10 +61,16 @@ class Console:
     async def overview(self, request: web.Request) -> web.Response:
         """A tenant learns only what the headers of every answer say too."""
         who, status = identity(request), self.status
-        return json_response({
-            "zone": self.config.zone, "state": status.state, "staleness_s": status.staleness_s(), "user": who.user,
-            "project": who.project, "status": status.document() if self.config.policy.allows(_RULE, who) else None,
-        })  # fmt: skip
+        return json_response(
+            {
+                "zone": self.config.zone,
+                "state": status.state,
+                "staleness_s": status.staleness_s(),
+                "user": who.user,
+                "project": who.project,
+                "status": status.document() if self.config.policy.allows(_RULE, who) else None,
+            }
+        )
 
 
 @dataclass(slots=True)
@@ -98,12 +104,16 @@ class ParkedApi:
         changed += ["data"] if command.get("add_locations") or command.get("remove_locations") else []
         changed += ["members"] if command.get("set_members") or command.get("remove_members") else []
         return {
-            "position": write["position"], "uuid": write["uuid"], "op": command["op"],
+            "position": write["position"],
+            "uuid": write["uuid"],
+            "op": command["op"],
             "name": command.get("attributes", {}).get("name") or self.name_of(write["uuid"]),
-            "changed": changed[:_CHANGED_MAX], "user": (command.get("actor") or {}).get("user"),
-            "reason": {"code": reason["code"], "message": reason["message"]}, "behind": row["behind"],
+            "changed": changed[:_CHANGED_MAX],
+            "user": (command.get("actor") or {}).get("user"),
+            "reason": {"code": reason["code"], "message": reason["message"]},
+            "behind": row["behind"],
             "parked_us": row["parked_us"],
-        }  # fmt: skip
+        }
 
     async def retry(self, request: web.Request) -> web.Response:
         position, new_uuid = await self._asked(request, "new_uuid")

@@ -98,9 +98,12 @@ class _ImageList:
 
 
 async def images_text(
-    request: web.Request, turns: Turns, encode: Callable[[Image], bytes], images: list[Image],
+    request: web.Request,
+    turns: Turns,
+    encode: Callable[[Image], bytes],
+    images: list[Image],
     **others: str,
-) -> list[bytes]:  # fmt: skip
+) -> list[bytes]:
     """The pieces of `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up
     other requests."""
     text = _ImageList(encode)

@@ -6,10 +6,18 @@ from zonegw.config.cors import CorsRules
 from zonegw.errors import Forbidden
 
 # Headers that oslo.middleware always allows.
-SIMPLE_HEADERS = frozenset((
-    "accept", "accept-language", "content-type", "cache-control", "content-language", "expires", "last-modified",
-    "pragma",
-))  # fmt: skip
+SIMPLE_HEADERS = frozenset(
+    (
+        "accept",
+        "accept-language",
+        "content-type",
+        "cache-control",
+        "content-language",
+        "expires",
+        "last-modified",
+        "pragma",
+    )
+)
 _REQUESTED_METHOD = "Access-Control-Request-Method"
 
 

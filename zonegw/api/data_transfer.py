@@ -42,9 +42,11 @@ class Downloads:
         self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
     async def send(
-        self, request: web.Request, find: Callable[[], Awaitable[tuple[Image, Data] | None]],
+        self,
+        request: web.Request,
+        find: Callable[[], Awaitable[tuple[Image, Data] | None]],
         headers_of: Callable[[Image], dict[str, str]],
-    ) -> web.StreamResponse | None:  # fmt: skip
+    ) -> web.StreamResponse | None:
         """Answer with the data, which are looked for once a place is free; None if there are none. Raises Unavailable
         while too many downloads wait."""
         async with self._places.place(identity(request).project):

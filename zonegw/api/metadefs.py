@@ -21,12 +21,24 @@ from zonegw.images.metadefs import Document, Edit, Metadefs
 from zonegw.records import Metadef
 
 KNOWN_RESOURCE_TYPES = (
-    "OS::Cinder::Volume", "OS::Glance::Image", "OS::Nova::Aggregate", "OS::Nova::Flavor", "OS::Nova::Server",
-)  # fmt: skip
+    "OS::Cinder::Volume",
+    "OS::Glance::Image",
+    "OS::Nova::Aggregate",
+    "OS::Nova::Flavor",
+    "OS::Nova::Server",
+)
 """They are listed even if no namespace is for them: clients choose from the list."""
 SORT_KEYS = (
-    "created_at", "updated_at", "namespace", "display_name", "description", "owner", "visibility", "protected", "id",
-)  # fmt: skip
+    "created_at",
+    "updated_at",
+    "namespace",
+    "display_name",
+    "description",
+    "owner",
+    "visibility",
+    "protected",
+    "id",
+)
 
 _NAMESPACES = "/v2/metadefs/namespaces"
 _NAMESPACE = _NAMESPACES + "/{namespace:[^/]+}"
@@ -248,9 +260,10 @@ class MetadefsV2:
 
 def _written(body: Document) -> Document:
     return {
-        field: value for field, value in body.items()
+        field: value
+        for field, value in body.items()
         if value is not None and field not in _READ_ONLY and (field, value) != ("owner", "")
-    }  # fmt: skip
+    }
 
 
 def _is_name(value: Any) -> bool:

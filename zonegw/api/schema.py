@@ -84,8 +84,12 @@ USUAL_PROPERTIES: dict[str, dict[str, Any]] = {
 _ATTRIBUTES = IMAGE_PROPERTIES.keys() - IMPORT_STATE
 # Names that clients can't set, in addition to all with the reserved prefix.
 READ_ONLY = frozenset(n for n, p in IMAGE_PROPERTIES.items() if p.get("readOnly")) | {
-    "id", "locations", "location", "deleted", "deleted_at",
-}  # fmt: skip
+    "id",
+    "locations",
+    "location",
+    "deleted",
+    "deleted_at",
+}
 
 MEMBER_PROPERTIES: dict[str, dict[str, Any]] = {
     "member_id": {"type": "string", "description": "Project that the image is shared with"},
@@ -175,9 +179,22 @@ def _second_text(second: int) -> str:
 
 
 _AS_STORED = (
-    "name", "disk_format", "container_format", "visibility", "size", "virtual_size", "status", "checksum",
-    "protected", "min_ram", "min_disk", "owner", "os_hidden", "os_hash_algo", "os_hash_value",
-)  # fmt: skip
+    "name",
+    "disk_format",
+    "container_format",
+    "visibility",
+    "size",
+    "virtual_size",
+    "status",
+    "checksum",
+    "protected",
+    "min_ram",
+    "min_disk",
+    "owner",
+    "os_hidden",
+    "os_hash_algo",
+    "os_hash_value",
+)
 _as_stored = itemgetter(*_AS_STORED)
 
 
@@ -189,9 +206,14 @@ def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
     shown: dict[str, Any] = {name: value for name, value in image["properties"].items() if name not in _ATTRIBUTES}
     shown.update(zip(_AS_STORED, _as_stored(image), strict=True))
     shown |= {
-        "id": uuid, "created_at": timestamp(image["created_at"]), "updated_at": timestamp(image["updated_at"]),
-        "tags": image["tags"], "self": path, "file": f"{path}/file", "schema": "/v2/schemas/image",
-    }  # fmt: skip
+        "id": uuid,
+        "created_at": timestamp(image["created_at"]),
+        "updated_at": timestamp(image["updated_at"]),
+        "tags": image["tags"],
+        "self": path,
+        "file": f"{path}/file",
+        "schema": "/v2/schemas/image",
+    }
     if plain_in is None:
         shown["os_glance_v1_id"] = image["number"]
     if plain_in is None or image["home_zone"] != plain_in:

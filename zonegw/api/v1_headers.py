@@ -148,10 +148,21 @@ def _ignored(meta: Meta, name: str, value: str) -> None:
 
 
 _ATTRIBUTES = {
-    "id": _number, "name": _text, "disk_format": _text, "container_format": _text, "owner": _owner,
-    "min_disk": _minimum, "min_ram": _minimum, "protected": _truth, "is_public": _is_public, "size": _size,
-    "checksum": _checksum, "store": _store, "location": _location, "status": _status,
-}  # fmt: skip
+    "id": _number,
+    "name": _text,
+    "disk_format": _text,
+    "container_format": _text,
+    "owner": _owner,
+    "min_disk": _minimum,
+    "min_ram": _minimum,
+    "protected": _truth,
+    "is_public": _is_public,
+    "size": _size,
+    "checksum": _checksum,
+    "store": _store,
+    "location": _location,
+    "status": _status,
+}
 
 
 # To use cases.
@@ -212,14 +223,30 @@ def named(properties: Mapping[str, str]) -> dict[str, str]:
 
 def document(image: Image) -> dict[str, Any]:
     """The image as JSON."""
-    shown = {name: image[name] for name in (
-        "name", "disk_format", "container_format", "checksum", "status", "protected", "min_disk", "min_ram", "owner",
-    )}  # fmt: skip
+    shown = {
+        name: image[name]
+        for name in (
+            "name",
+            "disk_format",
+            "container_format",
+            "checksum",
+            "status",
+            "protected",
+            "min_disk",
+            "min_ram",
+            "owner",
+        )
+    }
     return shown | {
-        "id": image["number"], "size": image["size"] or 0, "is_public": image["visibility"] == "public",
-        "created_at": _time(image["created_at"]), "updated_at": _time(image["updated_at"]), "deleted": False,
-        "deleted_at": None, "properties": image["properties"] | {UUID_PROPERTY: image["uuid"]},
-    }  # fmt: skip
+        "id": image["number"],
+        "size": image["size"] or 0,
+        "is_public": image["visibility"] == "public",
+        "created_at": _time(image["created_at"]),
+        "updated_at": _time(image["updated_at"]),
+        "deleted": False,
+        "deleted_at": None,
+        "properties": image["properties"] | {UUID_PROPERTY: image["uuid"]},
+    }
 
 
 def summary(image: Image) -> dict[str, Any]:

@@ -14,9 +14,17 @@ from zonegw.records import Image
 
 # Parameters with the same meaning in v2.
 SHARED = (
-    "limit", "sort_key", "sort_dir", "owner", "protected", "size_min", "size_max", "min_disk", "min_ram",
+    "limit",
+    "sort_key",
+    "sort_dir",
+    "owner",
+    "protected",
+    "size_min",
+    "size_max",
+    "min_disk",
+    "min_ram",
     "os_glance_zones",
-)  # fmt: skip
+)
 EQUAL = ("status", "container_format", "disk_format")
 
 

@@ -55,9 +55,12 @@ class CacheV2:
 
     def _row(self, image: CachedImage, key: str) -> dict[str, Any]:
         return {
-            "image_id": image.uuid, "size": image.size, "hits": self.cache.hits(key),
-            "last_accessed": self.cache.last_used_us(key) / 1e6, "last_modified": image.since_us / 1e6,
-        }  # fmt: skip
+            "image_id": image.uuid,
+            "size": image.size,
+            "hits": self.cache.hits(key),
+            "last_accessed": self.cache.last_used_us(key) / 1e6,
+            "last_modified": image.since_us / 1e6,
+        }
 
     async def queue(self, request: web.Request) -> web.Response:
         """Fetch the data of an active image in the background."""

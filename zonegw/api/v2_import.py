@@ -126,9 +126,12 @@ def parse_import(body: Any, store: str | None) -> Wanted:
         raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'; other methods don't accept one")
     stores = _stores(body, store)
     return Wanted(
-        name, uri, stores, all_stores=_truth(body, "all_stores", default=False),
+        name,
+        uri,
+        stores,
+        all_stores=_truth(body, "all_stores", default=False),
         must_succeed=_truth(body, "all_stores_must_succeed", default=True),
-    )  # fmt: skip
+    )
 
 
 def parse_location(body: Any) -> Wanted:

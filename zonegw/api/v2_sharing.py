@@ -91,7 +91,10 @@ def _string(body: Any, name: str) -> str:
 def present(member: SharedMember) -> dict[str, Any]:
     """The member as the API shows it."""
     return {
-        "member_id": member["member_id"], "image_id": member["image_id"], "status": member["status"],
-        "created_at": timestamp(member["created_at"]), "updated_at": timestamp(member["updated_at"]),
+        "member_id": member["member_id"],
+        "image_id": member["image_id"],
+        "status": member["status"],
+        "created_at": timestamp(member["created_at"]),
+        "updated_at": timestamp(member["updated_at"]),
         "schema": "/v2/schemas/member",
-    }  # fmt: skip
+    }

@@ -17,10 +17,13 @@ from zonegw.imports.imports import Imports, Wanted
 
 TYPE = "api_image_import"
 SORTS: dict[str, Callable[[Job], Any]] = {
-    "id": lambda job: job.id, "type": lambda job: TYPE, "status": lambda job: job.status,
-    "created_at": lambda job: job.created_us, "updated_at": lambda job: job.updated_us,
+    "id": lambda job: job.id,
+    "type": lambda job: TYPE,
+    "status": lambda job: job.status,
+    "created_at": lambda job: job.created_us,
+    "updated_at": lambda job: job.updated_us,
     "expires_at": lambda job: job.updated_us,
-}  # fmt: skip
+}
 # Fields that a list of tasks leaves out.
 DETAILS = ("input", "result", "message")
 
@@ -88,14 +91,22 @@ class TasksV2:
         method = {"name": job.method} | ({"uri": job.uri} if job.uri else {})
         owner = self.images.projects.outward(job.project)
         return {
-            "id": job.id, "type": TYPE, "status": job.status, "owner": owner, "user_id": job.user,
-            "image_id": job.uuid, "input": {"image_id": job.uuid, "import_req": {"method": method}},
+            "id": job.id,
+            "type": TYPE,
+            "status": job.status,
+            "owner": owner,
+            "user_id": job.user,
+            "image_id": job.uuid,
+            "input": {"image_id": job.uuid, "import_req": {"method": method}},
             "result": {"image_id": job.uuid} if job.status == "success" else None,
             "message": job.message if job.done else job.progress or job.message,
-            "request_id": job.request_id, "created_at": timestamp(job.created_us),
-            "updated_at": timestamp(job.updated_us), "expires_at": timestamp(expires_us) if job.done else None,
-            "self": f"/v2/tasks/{job.id}", "schema": "/v2/schemas/task",
-        }  # fmt: skip
+            "request_id": job.request_id,
+            "created_at": timestamp(job.created_us),
+            "updated_at": timestamp(job.updated_us),
+            "expires_at": timestamp(expires_us) if job.done else None,
+            "self": f"/v2/tasks/{job.id}",
+            "schema": "/v2/schemas/task",
+        }
 
 
 def parse_task(body: Any) -> tuple[str, dict[str, Any]]:

@@ -227,19 +227,29 @@ class Ingest:
 def location(zone: str, stored: Stored) -> StoredLocation:
     """The location of placed data, as the registry stores it."""
     return {
-        "zone": zone, "store": stored.store, "key": stored.key, "size": stored.size, "md5": stored.md5,
-        "sha512": stored.sha512, "status": "active",
-    }  # fmt: skip
+        "zone": zone,
+        "store": stored.store,
+        "key": stored.key,
+        "size": stored.size,
+        "md5": stored.md5,
+        "sha512": stored.sha512,
+        "status": "active",
+    }
 
 
 def data_attributes(placed: Location, virtual_size: int | None, formats: Formats) -> dict[str, Any]:
     """The attributes that an image gets with its data. `formats` are those that the data were inspected for: another
     zone may have changed the image's since, and a wrong label would make a hypervisor misread the data."""
     return {
-        "disk_format": formats[0], "container_format": formats[1],
-        "status": "active", "size": placed["size"], "virtual_size": virtual_size, "checksum": placed["md5"],
-        "os_hash_algo": placed["sha512"] and "sha512", "os_hash_value": placed["sha512"],
-    }  # fmt: skip
+        "disk_format": formats[0],
+        "container_format": formats[1],
+        "status": "active",
+        "size": placed["size"],
+        "virtual_size": virtual_size,
+        "checksum": placed["md5"],
+        "os_hash_algo": placed["sha512"] and "sha512",
+        "os_hash_value": placed["sha512"],
+    }
 
 
 def _check_announced(stored: Stored, size: int | None, md5: str | None) -> None:

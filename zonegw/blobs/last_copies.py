@@ -48,9 +48,13 @@ class LastCopies:
     `unregistered` counts those that the registry has lost, by their home zone."""
 
     def __init__(
-        self, db: Database, kept: trash.Trash, deletions: Deletions, registry: Registry,
+        self,
+        db: Database,
+        kept: trash.Trash,
+        deletions: Deletions,
+        registry: Registry,
         reaches: Callable[[str], Awaitable[bool]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._db, self._store, self._limits, self._zone = db, db.store, db.config.limits, db.config.zone
         self._trash, self._deletions, self._registry, self._reaches = kept, deletions, registry, reaches
         self.copies: _BySeries = {}

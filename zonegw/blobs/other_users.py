@@ -71,10 +71,13 @@ class OtherUsers:
             images |= {uuid: await self._registry.image(uuid) for uuid in filter(_is_uuid, map(str.lower, names))}
         named = [
             (key, image["uuid"], at["zone"], at["store"])
-            for image in images.values() if image is not None
-            for at in image["locations"] if at["zone"] and keys.is_adopted(at["key"])
-            for key in stores if key != at["key"] and _name(key) == _name(at["key"])
-        ]  # fmt: skip
+            for image in images.values()
+            if image is not None
+            for at in image["locations"]
+            if at["zone"] and keys.is_adopted(at["key"])
+            for key in stores
+            if key != at["key"] and _name(key) == _name(at["key"])
+        ]
         if named and self._registry.up:
             await self._places.exchange({zone for _, _, zone, _ in named})
         found: dict[str, User] = {}

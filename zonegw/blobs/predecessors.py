@@ -75,10 +75,13 @@ class Predecessors:
         """Whether a store of this zone has the data, as far as the ledger knows."""
         own = self._own
         return any(
-            (at["zone"], at["status"]) == (own.zone, "active") and own.has(at["store"])
-            and not own.is_absent(at["store"]) and owners.owns(txn, image, at) and not owners.is_damaged(txn, at["key"])
+            (at["zone"], at["status"]) == (own.zone, "active")
+            and own.has(at["store"])
+            and not own.is_absent(at["store"])
+            and owners.owns(txn, image, at)
+            and not owners.is_damaged(txn, at["key"])
             for at in image["locations"]
-        )  # fmt: skip
+        )
 
     def holds(self, txn: Txn, image: Image) -> bool:
         """Whether the image can be downloaded during a partition."""

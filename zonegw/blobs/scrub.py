@@ -143,10 +143,11 @@ class Scrub:
         positions = [one.position() for one in (self._disks, self._shared) if one.stores or one is self._disks]
         ended_us, findings = min(position["ended_us"] or 0 for position in positions), self._checks.findings
         return {
-            "data_damaged": len(self.damaged()), "data_damage_found": findings.damaged,
+            "data_damaged": len(self.damaged()),
+            "data_damage_found": findings.damaged,
             "data_checked_bytes": findings.checked_bytes,
             "data_scrub_age_s": max(0, self._now_us() - ended_us) / 1e6 if ended_us else None,
-        }  # fmt: skip
+        }
 
     def verified(self, *, shared: bool) -> dict[str, int]:
         """By store, when the last pass began that has read all of it: of the shared stores, or of this gateway's."""
@@ -199,9 +200,12 @@ class Scrub:
     def _begun(self, over: _Pass, last: _Position) -> _Position:
         now_us, has_catalogue = self._now_us(), self._db.catalogue.position(self._store.committed()) is not None
         return last | {
-            "began_us": now_us, "after": "", "gapless": dict.fromkeys(over.stores, now_us), "read_bytes": 0,
+            "began_us": now_us,
+            "after": "",
+            "gapless": dict.fromkeys(over.stores, now_us),
+            "read_bytes": 0,
             "knows_keys": self._db.feed_state.has_caught_up if self._store.is_writable else has_catalogue,
-        }  # fmt: skip
+        }
 
     async def _go_on(self, over: _Pass, position: _Position) -> None:
         saved_us, after, gapless = self._now_us(), position["after"] or "", position.get("gapless", {})

@@ -47,9 +47,16 @@ class MachineBlobs:
     """Stores, link and cache of one process. `store` is the machine's own database, `rows()` that of the zone."""
 
     def __init__(
-        self, config: Config, store: Store, rows: Callable[[], Txn], own: OwnStores, client: InterzoneClient,
-        siblings: Siblings | None, name: str, now_us: Callable[[], int],
-    ) -> None:  # fmt: skip
+        self,
+        config: Config,
+        store: Store,
+        rows: Callable[[], Txn],
+        own: OwnStores,
+        client: InterzoneClient,
+        siblings: Siblings | None,
+        name: str,
+        now_us: Callable[[], int],
+    ) -> None:
         limits, catalogue = config.limits, Catalogue(now_us=now_us)
         self.store, self.own_stores = store, own
         own.follow(rows)
@@ -114,30 +121,54 @@ class Blobs(Subsystem):
     def tasks(self) -> Tasks:
         mounts = self.machine.mounts
         everywhere: Tasks = {
-            "data stores": self.own_stores.watch, "lease": self.ingest.run, "absent stores": mounts.await_returns,
-            "deduplication": self.upkeep.run, "scrub": self.scrub.run, "forecast": self.forecast.run,
-            "room": self.unconfirmed.watch, "scrub times": self.verified.run, "scrub size": self.scrub_throughput.run,
-        }  # fmt: skip
+            "data stores": self.own_stores.watch,
+            "lease": self.ingest.run,
+            "absent stores": mounts.await_returns,
+            "deduplication": self.upkeep.run,
+            "scrub": self.scrub.run,
+            "forecast": self.forecast.run,
+            "room": self.unconfirmed.watch,
+            "scrub times": self.verified.run,
+            "scrub size": self.scrub_throughput.run,
+        }
         writers: Tasks = {
-            "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
-            "receipts": self.leases.drop_receipts, "held data": self.unconfirmed.run, "deletions": self.deletions.run,
-            "last copies": self.last_copies.run, "lost zones": self.last_copies.watch_homes, "places": self.places.run,
+            "garbage": self.collector.remove,
+            "far garbage": self.collector.withdraw,
+            "leases": self.leases.run,
+            "receipts": self.leases.drop_receipts,
+            "held data": self.unconfirmed.run,
+            "deletions": self.deletions.run,
+            "last copies": self.last_copies.run,
+            "lost zones": self.last_copies.watch_homes,
+            "places": self.places.run,
             "unseen images": self.unseen.run,
-        }  # fmt: skip
+        }
         return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
 
     def document(self) -> dict[str, Any]:
         read, full = self._db.store.committed(), self.forecast.full()
-        return self.scrub.document() | self.scrub_throughput.document() | self.upkeep.document() | {
-            "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
-            "full_first": full.first, "full_in_s": full.in_s, "cache_used_bytes": self.cache.used_bytes,
-            "cache_pinned_bytes": self.cache.pinned_bytes, "staged_images": read.count("staged"),
-            "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
-            "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
-            "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.unconfirmed.size,
-            "data_removals_refused": self.collector.refused, "space_kept": dict(self.own_stores.checks.space_kept),
-            "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
-        }  # fmt: skip
+        return (
+            self.scrub.document()
+            | self.scrub_throughput.document()
+            | self.upkeep.document()
+            | {
+                "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
+                "full_first": full.first,
+                "full_in_s": full.in_s,
+                "cache_used_bytes": self.cache.used_bytes,
+                "cache_pinned_bytes": self.cache.pinned_bytes,
+                "staged_images": read.count("staged"),
+                "deposits": read.count("deposits"),
+                "far_garbage": read.count("far_garbage"),
+                "unseen_images": read.count("unseen"),
+                "deletions_to_confirm": read.count("confirmations"),
+                "deleted_images_kept": read.count("graves"),
+                "deleted_data_held_bytes": self.unconfirmed.size,
+                "data_removals_refused": self.collector.refused,
+                "space_kept": dict(self.own_stores.checks.space_kept),
+                "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
+            }
+        )
 
     def problems(self) -> Problems:
         own = self.own_stores

@@ -38,9 +38,12 @@ Run = Callable[[argparse.Namespace], int]
 def add_noun(commands: Commands, name: str, text: str, examples: str) -> Commands:
     """Add the noun `name`; returns the object that its verbs are added to."""
     noun = commands.add_parser(
-        name, help=text, description=_sentence(text), epilog=f"examples:\n{examples}",
+        name,
+        help=text,
+        description=_sentence(text),
+        epilog=f"examples:\n{examples}",
         formatter_class=HelpFormatter,
-    )  # fmt: skip
+    )
     return noun.add_subparsers(
         required=True, metavar="VERB", parser_class=functools.partial(ExampleParser, examples=examples)
     )

@@ -123,10 +123,13 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
     rows = {row["image"]: row for part in ("held", "images", "unregistered") for row in document.get(part, ())}
     for row in rows.values():
         facts = [
-            row["name"], decimal(row["size"] or 0), row.get("server") and f"server {row['server']}",
+            row["name"],
+            decimal(row["size"] or 0),
+            row.get("server") and f"server {row['server']}",
             "created_us" in row and f"made {moment(row['created_us'])}",
-            f"deleted {moment(row['deleted_us'])}" if "deleted_us" in row else "not deleted", f"project {row['owner']}",
-        ]  # fmt: skip
+            f"deleted {moment(row['deleted_us'])}" if "deleted_us" in row else "not deleted",
+            f"project {row['owner']}",
+        ]
         table.add_row(row["image"], f"{_why_retained(row)}. {', '.join(filter(None, facts))}")
     return show(arguments, document, table)
 

@@ -47,28 +47,42 @@ def add(commands: Commands) -> None:
 
     dry_run = "only show what would be done"
     importing = verb(
-        "import", "import Glance's images; run it again to import later changes", _import, dry_run=dry_run,
+        "import",
+        "import Glance's images; run it again to import later changes",
+        _import,
+        dry_run=dry_run,
         replace_metadefs="replace metadata definitions that differ from Glance's, in all zones",
         replace="with --image: take Glance's version, even if the image was changed or deleted here",
         accept_data="with --image: accept data that don't match Glance's hashes, and compute new hashes",
-    )  # fmt: skip
+    )
     verifying = verb(
-        "verify", "compare each image with Glance's, field by field", _verify,
+        "verify",
+        "compare each image with Glance's, field by field",
+        _verify,
         data="also download all data from both sides, and compare them",
-    )  # fmt: skip
+    )
     finishing = verb(
-        "finish", "verify, then take ownership of Glance's data; this can't be undone", _finish,
-        dry_run=dry_run, force="list the problems, and finish anyway; Glance is contacted only with --endpoint",
-    )  # fmt: skip
+        "finish",
+        "verify, then take ownership of Glance's data; this can't be undone",
+        _finish,
+        dry_run=dry_run,
+        force="list the problems, and finish anyway; Glance is contacted only with --endpoint",
+    )
     exporting = verb(
-        "export", "export the images that were created or changed here to Glance", _export, dry_run=dry_run,
+        "export",
+        "export the images that were created or changed here to Glance",
+        _export,
+        dry_run=dry_run,
         all="also export the images that were not changed here, for a new Glance",
         delete="delete in Glance the images that were deleted here",
-    )  # fmt: skip
+    )
     undoing = verb(
-        "undo", "remove the imported images from the catalogue; Glance keeps them", _undo, dry_run=dry_run,
+        "undo",
+        "remove the imported images from the catalogue; Glance keeps them",
+        _undo,
+        dry_run=dry_run,
         force="also remove images that were changed or deleted here",
-    )  # fmt: skip
+    )
     for parser in (importing, verifying, exporting):
         text = "only this image; may be repeated"
         parser.add_argument("--image", action="append", default=[], type=_uuid, metavar="UUID", help=text)

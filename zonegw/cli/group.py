@@ -35,10 +35,13 @@ def add(commands: Commands) -> None:
     )
     _add_addresses(init, needs_api=True)
     authority = add_verb(
-        verbs, "authority", "create the certificate authority for a group with static membership", _authority,
+        verbs,
+        "authority",
+        "create the certificate authority for a group with static membership",
+        _authority,
         description="Give both files to all gateways of the zone, as group.authority. Running the command again "
         "changes nothing.",
-    )  # fmt: skip
+    )
     authority.add_argument("directory", metavar="DIR", type=Path, help="the directory for ca.pem and ca.key")
 
     verbs = add_noun(commands, "peer", "manage the gateways and witnesses of this zone's group", _PEER_EXAMPLES)

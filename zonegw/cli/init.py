@@ -29,20 +29,35 @@ IMAGES_PORT, INTERZONE_PORT = 9292, 9293
 _TOKENS, _PASSWORD = "tokens.json", "keystone-password"
 _RECORD = ".initialised"  # a hash of the token and the options, since the token ends after an hour
 _OPTIONS = (
-    "address", "listen", "data_dir", "keystone", "keystone_user", "keystone_project", "interzone_port",
-    "interzone_listen", "monitoring_listen", "group_raft_listen", "group_api_listen", "from_glance", "tls_cert",
-    "tls_key", "learn_tenants",
-)  # fmt: skip
+    "address",
+    "listen",
+    "data_dir",
+    "keystone",
+    "keystone_user",
+    "keystone_project",
+    "interzone_port",
+    "interzone_listen",
+    "monitoring_listen",
+    "group_raft_listen",
+    "group_api_listen",
+    "from_glance",
+    "tls_cert",
+    "tls_key",
+    "learn_tenants",
+)
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
 
 def add(commands: Commands) -> None:
     init = add_verb(
-        commands, "init", "set up a new gateway with the token from `raftreg gateway add`", _init,
+        commands,
+        "init",
+        "set up a new gateway with the token from `raftreg gateway add`",
+        _init,
         description="Set up a new gateway: fetch its certificate from the registry, and write it beside a commented "
         f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. Running it "
         "again with the same arguments changes nothing.",
-    )  # fmt: skip
+    )
     mode = init.add_mutually_exclusive_group(required=True)
     mode.add_argument(
         "--join",
@@ -55,27 +70,36 @@ def add(commands: Commands) -> None:
         help="only print which settings --from-glance carries over, and which it leaves out",
     )
     init.add_argument(
-        "--from-glance", metavar="FILE", type=Path, action="append",
+        "--from-glance",
+        metavar="FILE",
+        type=Path,
+        action="append",
         help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
         "options that are left out; repeat it for further files or directories",
-    )  # fmt: skip
+    )
     init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
     init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
     init.add_argument(
-        "--address", metavar="HOST", type=_host,
+        "--address",
+        metavar="HOST",
+        type=_host,
         help="the address at which other zones reach this machine; default: the address from which it reaches the "
         "registry",
-    )  # fmt: skip
+    )
     init.add_argument(
-        "--listen", metavar="HOST:PORT", type=_listen,
+        "--listen",
+        metavar="HOST:PORT",
+        type=_listen,
         help=f"listen address of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a "
         "proxy on this machine is trusted",
-    )  # fmt: skip
+    )
     init.add_argument(
-        "--interzone-port", metavar="PORT", type=_port,
+        "--interzone-port",
+        metavar="PORT",
+        type=_port,
         help="the port at which other zones reach --address; default: the port of --interzone-listen, or "
         f"{INTERZONE_PORT}",
-    )  # fmt: skip
+    )
     for flag, text in (
         (
             "--interzone-listen",
@@ -96,13 +120,17 @@ def add(commands: Commands) -> None:
         help="default: /var/lib/zonegw, or `data` beside a configuration that is not at the default path",
     )
     init.add_argument(
-        "--keystone", metavar="URL", type=_url,
+        "--keystone",
+        metavar="URL",
+        type=_url,
         help="also accept the tokens of this Keystone (API v3); reads the user's password from standard input",
-    )  # fmt: skip
+    )
     init.add_argument(
-        "--learn-tenants", action="store_true", default=None,
+        "--learn-tenants",
+        action="store_true",
+        default=None,
         help="for a small zone: hold only public images and those of the projects that use this zone",
-    )  # fmt: skip
+    )
     init.add_argument("--keystone-user", metavar="NAME", default="glance", help="the service user; default: glance")
     init.add_argument("--keystone-project", metavar="NAME", default="service", help="its project; default: service")
 
@@ -206,9 +234,11 @@ def _carried(arguments: argparse.Namespace) -> Carried:
 
 def _remarks(carried: Carried) -> dict[str, Any]:
     return {
-        "read": [str(file) for file in carried.read], "not_carried_over": carried.left_out,
-        "problems": carried.problems, "to_do": [*carried.problems, *carried.to_do],
-    }  # fmt: skip
+        "read": [str(file) for file in carried.read],
+        "not_carried_over": carried.left_out,
+        "problems": carried.problems,
+        "to_do": [*carried.problems, *carried.to_do],
+    }
 
 
 def _preview(arguments: argparse.Namespace) -> int:

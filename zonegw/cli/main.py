@@ -78,9 +78,11 @@ _HELP = grouped_help(
 def parser() -> argparse.ArgumentParser:
     """All commands with their options."""
     top = argparse.ArgumentParser(
-        prog="zonegw", description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
-        epilog=EXAMPLES, formatter_class=_HELP,
-    )  # fmt: skip
+        prog="zonegw",
+        description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
+        epilog=EXAMPLES,
+        formatter_class=_HELP,
+    )
     top.add_argument("--version", action="version", version=importlib.metadata.version("raftreg"))
     parser_class: Any = functools.partial(ExampleParser, examples=EXAMPLES)
     commands = top.add_subparsers(

@@ -100,9 +100,12 @@ def _show(arguments: argparse.Namespace) -> int:
     registered = row["registered"]
     known = "no image" if registered is None else f"image {registered['number']}"
     return show(
-        arguments, row, _table([row, *row["chain"]]), json.dumps(row["write"]["command"], indent=2),
+        arguments,
+        row,
+        _table([row, *row["chain"]]),
+        json.dumps(row["write"]["command"], indent=2),
         f"As far as this zone knows, the registry has {known} with this UUID.",
-    )  # fmt: skip
+    )
 
 
 def _retry(arguments: argparse.Namespace) -> int:

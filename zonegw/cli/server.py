@@ -183,15 +183,25 @@ def _backup(arguments: argparse.Namespace) -> int:
 
     cloud = _cloud(arguments)
     selection = Selection(
-        kind=arguments.type, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
-        tags=arguments.tag, metadata=dict(arguments.metadata), availability_zone=arguments.availability_zone,
-        excluded=arguments.exclude, excluded_tags=arguments.exclude_tag,
-    )  # fmt: skip
+        kind=arguments.type,
+        servers=arguments.servers,
+        projects=list(map(cloud.project_named, arguments.project)),
+        tags=arguments.tag,
+        metadata=dict(arguments.metadata),
+        availability_zone=arguments.availability_zone,
+        excluded=arguments.exclude,
+        excluded_tags=arguments.exclude_tag,
+    )
     wanted = Wanted(
-        selection, _policy(arguments), min_age_s=arguments.min_age, timeout_s=arguments.timeout,
-        deadline_s=arguments.deadline, expire_deleted_s=arguments.expire_deleted, is_dry=arguments.dry_run,
+        selection,
+        _policy(arguments),
+        min_age_s=arguments.min_age,
+        timeout_s=arguments.timeout,
+        deadline_s=arguments.deadline,
+        expire_deleted_s=arguments.expire_deleted,
+        is_dry=arguments.dry_run,
         volumes=arguments.volumes,
-    )  # fmt: skip
+    )
     run = BackupRun(cloud, wanted)
     with run.posting():
         run.remove_temporaries(is_last=False)
@@ -223,13 +233,21 @@ def _restore(arguments: argparse.Namespace) -> int:
         names = read_map(arguments.map) if arguments.map else Map()
     cloud = _cloud(arguments)
     wanted = Wanted(
-        zone=arguments.zone, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
-        at_s=arguments.at, names=names, flavor=arguments.flavor, network=arguments.network,
-        admin_projects=list(map(cloud.project_named, arguments.admin_project)), is_drill=arguments.drill,
-        availability_zone=arguments.availability_zone, any_copy=arguments.any_copy,
-        create_networks=arguments.create_networks or arguments.networks_only, floating_ips=arguments.floating_ips,
+        zone=arguments.zone,
+        servers=arguments.servers,
+        projects=list(map(cloud.project_named, arguments.project)),
+        at_s=arguments.at,
+        names=names,
+        flavor=arguments.flavor,
+        network=arguments.network,
+        admin_projects=list(map(cloud.project_named, arguments.admin_project)),
+        is_drill=arguments.drill,
+        availability_zone=arguments.availability_zone,
+        any_copy=arguments.any_copy,
+        create_networks=arguments.create_networks or arguments.networks_only,
+        floating_ips=arguments.floating_ips,
         accept_exposure=arguments.accept_exposure,
-    )  # fmt: skip
+    )
     if arguments.dry_run or arguments.drill:
         return _plan_and_restore(arguments, cloud, wanted)
     timeout_s = arguments.timeout or _RESTORE_TIMEOUT_S
@@ -345,11 +363,16 @@ def _report(
         names = typed_values.listed(sorted(map(cloud.name_of, cloud.joined)))
         remarks = [*remarks, f"the user now has the role {arguments.role} in {names}"]
     columns: dict[str, Callable[[Outcome], str | None]] = {
-        "name": lambda one: one.name or one.server, "project": lambda one: one.project,
-        "result": lambda one: one.result, "age": lambda one: None if one.age_s is None else _age(one.age_s),
-        "flavor": lambda one: one.flavor, "networks": lambda one: ", ".join(one.networks),
-        "volumes": _volumes, "ID": lambda one: one.server, "new ID": lambda one: one.new_server,
-    }  # fmt: skip
+        "name": lambda one: one.name or one.server,
+        "project": lambda one: one.project,
+        "result": lambda one: one.result,
+        "age": lambda one: None if one.age_s is None else _age(one.age_s),
+        "flavor": lambda one: one.flavor,
+        "networks": lambda one: ", ".join(one.networks),
+        "volumes": _volumes,
+        "ID": lambda one: one.server,
+        "new ID": lambda one: one.new_server,
+    }
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
     table, floating = PlainTable(*columns), PlainTable("name", "project", "old floating IP", "new floating IP")
     lines = [": ".join(filter(None, (row.result, row.project, row.resource, row.reason))) for row in creations]

@@ -48,9 +48,13 @@ def _file(arguments: argparse.Namespace) -> Path:
 
 def _create(arguments: argparse.Namespace) -> int:
     token = auth.create_token(
-        _file(arguments), user=arguments.user, project=arguments.project, roles=arguments.roles or ["member"],
-        name=arguments.name, ends_s=int(time.time()) + arguments.days * _DAY_S if arguments.days else None,
-    )  # fmt: skip
+        _file(arguments),
+        user=arguments.user,
+        project=arguments.project,
+        roles=arguments.roles or ["member"],
+        name=arguments.name,
+        ends_s=int(time.time()) + arguments.days * _DAY_S if arguments.days else None,
+    )
     return show(arguments, {"id": auth.digest(token)[: auth.ID_CHARS], "token": token}, token)
 
 

@@ -28,18 +28,27 @@ class CorsRules:
     allow_credentials: bool = True
     """Whether a page may send a browser's cookies and certificates."""
     expose_headers: tuple[str, ...] = (
-        "Content-MD5", "Location", "OpenStack-image-import-methods", "OpenStack-image-store-ids", "Retry-After",
+        "Content-MD5",
+        "Location",
+        "OpenStack-image-import-methods",
+        "OpenStack-image-store-ids",
+        "Retry-After",
         "X-OpenStack-Request-ID",
-    )  # fmt: skip
+    )
     """Headers of responses that a page may read."""
     max_age: int = 3600
     """Seconds for which a browser remembers what a page may do."""
     allow_methods: tuple[str, ...] = ("GET", "PUT", "POST", "DELETE", "PATCH")
     """Methods that a page may use."""
     allow_headers: tuple[str, ...] = (
-        "Accept-Encoding", "Content-MD5", "Range", "X-Auth-Token", "X-Image-Meta-Store", "X-OpenStack-Image-Size",
+        "Accept-Encoding",
+        "Content-MD5",
+        "Range",
+        "X-Auth-Token",
+        "X-Image-Meta-Store",
+        "X-OpenStack-Image-Size",
         "X-OpenStack-Request-ID",
-    )  # fmt: skip
+    )
     """Headers that a page may send, in addition to those that browsers always allow."""
 
     def __post_init__(self) -> None:

@@ -295,42 +295,69 @@ class Config:
             elif auth.methods == ("keystone",) and keystone_form(project) is None:
                 warn(f"quotas.projects.{printable(project)}: that is not an ID as Keystone makes them; {_FIND_ID}")
         require(
-            (self.prefetch_store in (None, *own_stores),
-             f"cache.prefetch.store must be one of this zone's stores ({', '.join(own_stores)}), "
-             f"not {self.prefetch_store!r}"),
+            (
+                self.prefetch_store in (None, *own_stores),
+                f"cache.prefetch.store must be one of this zone's stores ({', '.join(own_stores)}), "
+                f"not {self.prefetch_store!r}",
+            ),
             (bool(self.endpoints), 'registry.endpoints must be a list of URLs, for example ["https://HOST:PORT"]'),
-            (self.group is None or self.group.api_listen is not None,
-             'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness'),
-            (not self.disk_formats or self.imports.convert_to in (None, *self.disk_formats),
-             f'import.convert_to is "{self.imports.convert_to}": add that to images.disk_formats'),
+            (
+                self.group is None or self.group.api_listen is not None,
+                'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness',
+            ),
+            (
+                not self.disk_formats or self.imports.convert_to in (None, *self.disk_formats),
+                f'import.convert_to is "{self.imports.convert_to}": add that to images.disk_formats',
+            ),
             (self.tls_cert is not None or self.tls_key is None, "images.tls_key needs images.tls_cert"),
             (bool(auth.methods), 'auth.methods must be a list of "tokens", "keystone" and "none", not []'),
-            ("none" not in auth.methods or auth.allow_none_off_loopback or is_loopback(self.listen[0]),
-             'auth.methods contains "none" but images.listen is not a loopback address, so every client would be an '
-             "administrator; listen on 127.0.0.1, use tokens, or set auth.allow_none_off_loopback = true"),
-            ("tokens" not in auth.methods or auth.tokens_file is not None,
-             'auth.methods contains "tokens": set auth.tokens_file (made by `zonegw token create`)'),
-            (("keystone" in auth.methods) == (auth.keystone is not None),
-             'for Keystone, auth.methods must contain "keystone" and there must be a table [auth.keystone]'),
-            (not self.quotas.keystone or (auth.keystone is not None and bool(auth.keystone.user)),
-             "quotas.keystone needs [auth.keystone] with a user: only users can have a role for the whole system"),
-            (self.key_manager is None or auth.keystone is not None,
-             "key_manager needs [auth.keystone]: the gateway uses Barbican with its clients' Keystone tokens"),
-            (self.tls is not None or not (self.interzone_listen or is_https),
-             "https endpoints and interzone.listen need [tls] with ca, cert and key"),
-            (self.interzone_listen is None or bool(self.advertise),
-             'interzone.advertise is missing: write the URL at which other zones reach it, "https://HOST:PORT"'),
-            (not self.advertise or INTERZONE_URL.fullmatch(self.advertise) is not None,
-             f'interzone.advertise must be "https://HOST:PORT", not {self.advertise!r}: other zones use no other URL'),
-            (self.interzone_listen is not None or not self.advertise,
-             'interzone.listen is missing: write the local address for interzone.advertise, "HOST:PORT"'),
-            (all(store.zone != self.zone for store in self.stores),
-             f"stores: leave zone out of the entries of this zone's own stores (zone {self.zone})"),
-            (len(tenants) <= self.limits.tenants_max
-             and query_bytes(tenants) <= self.limits.tenants_query_max_bytes,
-             f"registry.tenants names {len(tenants)} projects, more than limits.tenants_max or "
-             "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds the images of all"),
-        )  # fmt: skip
+            (
+                "none" not in auth.methods or auth.allow_none_off_loopback or is_loopback(self.listen[0]),
+                'auth.methods contains "none" but images.listen is not a loopback address, so every client would be an '
+                "administrator; listen on 127.0.0.1, use tokens, or set auth.allow_none_off_loopback = true",
+            ),
+            (
+                "tokens" not in auth.methods or auth.tokens_file is not None,
+                'auth.methods contains "tokens": set auth.tokens_file (made by `zonegw token create`)',
+            ),
+            (
+                ("keystone" in auth.methods) == (auth.keystone is not None),
+                'for Keystone, auth.methods must contain "keystone" and there must be a table [auth.keystone]',
+            ),
+            (
+                not self.quotas.keystone or (auth.keystone is not None and bool(auth.keystone.user)),
+                "quotas.keystone needs [auth.keystone] with a user: only users can have a role for the whole system",
+            ),
+            (
+                self.key_manager is None or auth.keystone is not None,
+                "key_manager needs [auth.keystone]: the gateway uses Barbican with its clients' Keystone tokens",
+            ),
+            (
+                self.tls is not None or not (self.interzone_listen or is_https),
+                "https endpoints and interzone.listen need [tls] with ca, cert and key",
+            ),
+            (
+                self.interzone_listen is None or bool(self.advertise),
+                'interzone.advertise is missing: write the URL at which other zones reach it, "https://HOST:PORT"',
+            ),
+            (
+                not self.advertise or INTERZONE_URL.fullmatch(self.advertise) is not None,
+                f'interzone.advertise must be "https://HOST:PORT", not {self.advertise!r}: other zones use no other URL',
+            ),
+            (
+                self.interzone_listen is not None or not self.advertise,
+                'interzone.listen is missing: write the local address for interzone.advertise, "HOST:PORT"',
+            ),
+            (
+                all(store.zone != self.zone for store in self.stores),
+                f"stores: leave zone out of the entries of this zone's own stores (zone {self.zone})",
+            ),
+            (
+                len(tenants) <= self.limits.tenants_max and query_bytes(tenants) <= self.limits.tenants_query_max_bytes,
+                f"registry.tenants names {len(tenants)} projects, more than limits.tenants_max or "
+                "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds the images of all",
+            ),
+        )
 
     @property
     def prefetch_store(self) -> str | None:

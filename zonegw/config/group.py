@@ -101,15 +101,25 @@ class GroupRules:
         declared = (self.name, self.authority, self.raft_peers, self.api_peers)
         addresses = [*self.raft_peers.values(), *self.api_peers.values()]
         require(
-            (not any(declared) or (all(declared) and self.api_listen is not None),
-             "a declared gateway needs all of group.name, authority, raft_peers, api_peers and api_listen"),
-            (not all(declared) or self.name in self.raft_peers,
-             f"group.name {self.name!r} is not among group.raft_peers ({', '.join(self.raft_peers)})"),
-            (self.raft_peers.keys() == self.api_peers.keys(),
-             "group.raft_peers and group.api_peers must have the same names"),
+            (
+                not any(declared) or (all(declared) and self.api_listen is not None),
+                "a declared gateway needs all of group.name, authority, raft_peers, api_peers and api_listen",
+            ),
+            (
+                not all(declared) or self.name in self.raft_peers,
+                f"group.name {self.name!r} is not among group.raft_peers ({', '.join(self.raft_peers)})",
+            ),
+            (
+                self.raft_peers.keys() == self.api_peers.keys(),
+                "group.raft_peers and group.api_peers must have the same names",
+            ),
             (len(set(addresses)) == len(addresses), "group.raft_peers and group.api_peers have an address twice"),
-            (self.copies_min is None or self.copies_min <= self.copies,
-             f"group.copies_min must be at most group.copies ({self.copies}), not {self.copies_min}"),
-            (self.raft_listen != self.api_listen or self.raft_listen[1] == 0,
-             "group.raft_listen and group.api_listen are the same: give each a port of its own"),
-        )  # fmt: skip
+            (
+                self.copies_min is None or self.copies_min <= self.copies,
+                f"group.copies_min must be at most group.copies ({self.copies}), not {self.copies_min}",
+            ),
+            (
+                self.raft_listen != self.api_listen or self.raft_listen[1] == 0,
+                "group.raft_listen and group.api_listen are the same: give each a port of its own",
+            ),
+        )

@@ -90,10 +90,17 @@ class ImportRules:
     """Directory on a local disk for data while they are unpacked and converted; default: `data_dir`."""
 
     def __post_init__(self) -> None:
-        require(*(
-            (0 < len(name) <= 255 and "\0" not in name + value and len(value.encode()) <= 65_535
-             and name not in _ATTRIBUTES and not name.startswith("os_glance"),
-             f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 characters, with a value "
-             "of less than 64 KiB")
-            for name, value in self.inject.items()
-        ))  # fmt: skip
+        require(
+            *(
+                (
+                    0 < len(name) <= 255
+                    and "\0" not in name + value
+                    and len(value.encode()) <= 65_535
+                    and name not in _ATTRIBUTES
+                    and not name.startswith("os_glance"),
+                    f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 characters, with a value "
+                    "of less than 64 KiB",
+                )
+                for name, value in self.inject.items()
+            )
+        )

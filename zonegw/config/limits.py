@@ -87,9 +87,13 @@ class Limits(ListenerLimits):
     """Retained writes deleted in one loop iteration."""
     session_window: Annotated[
         int,
-        Meta(ge=1, le=SESSION_WINDOW_MAX, description=f"a whole number above 0 and at most {SESSION_WINDOW_MAX}, since "
-        "the registry remembers no more results"),
-    ] = SESSION_WINDOW_MAX  # fmt: skip
+        Meta(
+            ge=1,
+            le=SESSION_WINDOW_MAX,
+            description=f"a whole number above 0 and at most {SESSION_WINDOW_MAX}, since "
+            "the registry remembers no more results",
+        ),
+    ] = SESSION_WINDOW_MAX
     """Pending writes in one request to the registry; fewer on a slow link. From feature level 4 on, up to four
     requests are in flight."""
     turn_rows_max: Count = 2

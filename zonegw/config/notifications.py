@@ -20,10 +20,13 @@ _EVENTS = re.compile(
 )
 QueueLimit = Annotated[int, Meta(ge=0, le=1 << 62, description="a whole number, or 0 for no limit")]
 OSLO_OPTIONS = {
-    "amqp_durable_queues": "durable", "amqp_auto_delete": "auto_delete", "rabbit_quorum_queue": "quorum", "ssl": "tls",
+    "amqp_durable_queues": "durable",
+    "amqp_auto_delete": "auto_delete",
+    "rabbit_quorum_queue": "quorum",
+    "ssl": "tls",
     **{f"rabbit_quorum_{n}": f"quorum_{n}" for n in ("delivery_limit", "max_memory_length", "max_memory_bytes")},
     **{f"ssl_{name}_file": f"{name}_file" for name in ("ca", "cert", "key")},
-}  # fmt: skip
+}
 """The keys, by their names in [oslo_messaging_rabbit] and in the query of a URL."""
 
 

@@ -145,11 +145,15 @@ class SwiftConfig(DeduplicableConfig):
         login = ("auth_url", "user", "password_file")
         needed = {"v1": login, "v3": (*login, "project"), "none": ("url",)}[self.auth]
         require(
-            *((bool(getattr(self, name)), f'{self.key}.{name} is missing, which auth = "{self.auth}" needs')
-              for name in needed),
-            (self.auth != "none" or self.zone is not None,
-             f'{self.key}: auth = "none" reads a public container, but this zone writes to its own stores'),
-        )  # fmt: skip
+            *(
+                (bool(getattr(self, name)), f'{self.key}.{name} is missing, which auth = "{self.auth}" needs')
+                for name in needed
+            ),
+            (
+                self.auth != "none" or self.zone is not None,
+                f'{self.key}: auth = "none" reads a public container, but this zone writes to its own stores',
+            ),
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,11 +178,15 @@ class S3Config(DeduplicableConfig):
     def __post_init__(self) -> None:
         StoreConfig.__post_init__(self)
         require(
-            (bool(self.access_key) == (self.secret_key_file is not None),
-             f"{self.key}: access_key and secret_key_file belong together"),
-            (bool(self.access_key) or self.zone is not None,
-             f"{self.key}: access_key and secret_key_file are missing: this zone writes to its own stores"),
-        )  # fmt: skip
+            (
+                bool(self.access_key) == (self.secret_key_file is not None),
+                f"{self.key}: access_key and secret_key_file belong together",
+            ),
+            (
+                bool(self.access_key) or self.zone is not None,
+                f"{self.key}: access_key and secret_key_file are missing: this zone writes to its own stores",
+            ),
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -224,10 +232,12 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
     aliases = [alias for store in found for alias in set(store.aliases)]
     require(
         *((aliases.count(alias) == 1, f"{key} has two entries with the alias {alias!r}") for alias in set(aliases)),
-        *((names.count((zone, name)) == 1, f"{key} has two entries with the name {name!r}")
-          for zone, name in dict.fromkeys(names)),
+        *(
+            (names.count((zone, name)) == 1, f"{key} has two entries with the name {name!r}")
+            for zone, name in dict.fromkeys(names)
+        ),
         (len(defaults) <= 1, f"{key}: {' and '.join(defaults)} both have default = true"),
-    )  # fmt: skip
+    )
     return tuple(found)
 
 

@@ -74,10 +74,16 @@ class HeldImages:
         """For operators."""
         replaced, names = self._replaced(), Counter(build.name for build in self._base_images() if build.name)
         lacking = [
-            {"image": build.uuid, "name": build.name, "why": why, "predecessor": replaced.get(build.uuid),
-             "detail": error if why != "fetching" and error else WHY[why]}
-            for build, why, error in self._lacking() if why != "superseded"
-        ]  # fmt: skip
+            {
+                "image": build.uuid,
+                "name": build.name,
+                "why": why,
+                "predecessor": replaced.get(build.uuid),
+                "detail": error if why != "fetching" and error else WHY[why],
+            }
+            for build, why, error in self._lacking()
+            if why != "superseded"
+        ]
         return {
             "lacking": lacking,
             "equal_names": sorted(name for name, count in names.items() if count > 1),

@@ -344,9 +344,7 @@ class LostData:
             if now is None or now["status"] == status:
                 return
             changed: Location = {**now, "status": status, "sha512": now["sha512"] or sha512_of(image)}
-            position = images.append_update(
-                txn, request, image, Changes(), add_locations=[changed], conditional=False
-            )  # fmt: skip
+            position = images.append_update(txn, request, image, Changes(), add_locations=[changed], conditional=False)
         await images.settle(image, position, request)
 
     # Repair.

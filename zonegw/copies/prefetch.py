@@ -263,10 +263,19 @@ class Prefetch:
             lack = "lost" if is_lost else "failed" if needs_repair else "fetching" if is_coming else unwanted
         is_superseded = image["os_hidden"] or image["status"] != "active" or former_names.is_superseded(read, uuid)
         return Build(
-            uuid, image["number"], image["owner"], image["name"] or "", builds.kind_of(image), image["size"] or 0,
-            image["created_at"], public_images.is_base_image(image), is_superseded, is_due, lack,
+            uuid,
+            image["number"],
+            image["owner"],
+            image["name"] or "",
+            builds.kind_of(image),
+            image["size"] or 0,
+            image["created_at"],
+            public_images.is_base_image(image),
+            is_superseded,
+            is_due,
+            lack,
             public_images.architecture(image),
-        )  # fmt: skip
+        )
 
     # Fetching.
 

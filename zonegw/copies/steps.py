@@ -141,9 +141,14 @@ class CopySteps:
             lost = [at["key"] for at in in_store(image, images.zone, placed["store"])]
             new: Location = {**placed, "prefetched": True} if is_prefetched else placed
             position = images.append_update(
-                txn, step.request or _GATEWAY, image, Changes(), add_locations=[new], remove_locations=lost,
+                txn,
+                step.request or _GATEWAY,
+                image,
+                Changes(),
+                add_locations=[new],
+                remove_locations=lost,
                 conditional=False,
-            )  # fmt: skip
+            )
             self._arrivals.note_position(txn, step.ticket, position)
             if step.link_bytes is not None:
                 old = totals(txn)

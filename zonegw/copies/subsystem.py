@@ -32,9 +32,15 @@ class Copies(Subsystem):
     OF_LEADER = ("images_lacking_data", "public_images_held", "public_images_lacking")
 
     def __init__(
-        self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying,
+        self,
+        db: Database,
+        blobs: Blobs,
+        sync: Sync,
+        images: Images,
+        lifecycle: DataLifecycle,
+        copying: Copying,
         owners: CopyOwners,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._db, self.prefetch, self.replicator = db, lifecycle.prefetch, lifecycle.replicator
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
         self.kept_bounds = KeptBounds(db, blobs, images.quotas, sync.uplink)
@@ -64,11 +70,16 @@ class Copies(Subsystem):
         writers: Tasks = {
             "replicator": partial(self.replicator.run, self.copier, self.kept_bounds),
             "remote uploads": self.remote_uploads.run,
-            "conversion": self.conversion.run, "lost data": self.lost_data.run,
-            "lost data in remote stores": self.lost_data.run_remote, "spot checks": self.spot_checks.run_stores,
-            "spot checks of last copies": self.spot_checks.run_last_copies, "doubts": self.doubts.run,
-            "findings": self.findings.run, "rollouts": self.rollouts.run, "holdings": self.held.run,
-        }  # fmt: skip
+            "conversion": self.conversion.run,
+            "lost data": self.lost_data.run,
+            "lost data in remote stores": self.lost_data.run_remote,
+            "spot checks": self.spot_checks.run_stores,
+            "spot checks of last copies": self.spot_checks.run_last_copies,
+            "doubts": self.doubts.run,
+            "findings": self.findings.run,
+            "rollouts": self.rollouts.run,
+            "holdings": self.held.run,
+        }
         return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
 
     def document(self) -> dict[str, Any]:

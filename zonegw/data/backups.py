@@ -44,9 +44,11 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
         properties[DELETED] = note
     return msgspec.structs.asdict(recovery_points.backup_in(image)) | {
         "shared": recovery_points.sharing_storage(image, lambda zone: shared.get(zone, {})),
-        "virtual_size": image["virtual_size"] or 0, "min_disk": image["min_disk"], "min_ram": image["min_ram"],
+        "virtual_size": image["virtual_size"] or 0,
+        "min_disk": image["min_disk"],
+        "min_ram": image["min_ram"],
         "properties": {name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()},
-    }  # fmt: skip
+    }
 
 
 def _as_claimed(image: Image) -> Image:

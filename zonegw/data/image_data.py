@@ -96,9 +96,17 @@ class ImageData:
         return {adoption.Adopt: partial(adoption.take, self._images)}
 
     async def adopt(
-        self, request: Request, uuid: str, store: str, name: str, *, is_borrowed: bool, sha512: str | None = None,
-        within_write: bool = False, tokens: ClientTokens | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        request: Request,
+        uuid: str,
+        store: str,
+        name: str,
+        *,
+        is_borrowed: bool,
+        sha512: str | None = None,
+        within_write: bool = False,
+        tokens: ClientTokens | None = None,
+    ) -> None:
         """Make the image active with an object that is in a store of this zone already. The caller must be entitled to
         the object. Unless it is borrowed, it is deleted with the image, so it must have the image's UUID as its name.
         `sha512` is what the client announced; `within_write`: as part of a write at the leader."""

@@ -82,9 +82,15 @@ class Catalogue:
         return None if key is None else self.get(txn, uuid_text(key))
 
     def walk(
-        self, txn: Txn, scopes: list[bytes], sort: listing.SortKey, *, reverse: bool, after: bytes | None,
+        self,
+        txn: Txn,
+        scopes: list[bytes],
+        sort: listing.SortKey,
+        *,
+        reverse: bool,
+        after: bytes | None,
         value: bytes = b"",
-    ) -> Iterator[tuple[bytes, str]]:  # fmt: skip
+    ) -> Iterator[tuple[bytes, str]]:
         """`listing.walk` without the entries that wait for a `repair`."""
 
         def fits(entry: tuple[bytes, str]) -> bool:

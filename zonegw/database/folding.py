@@ -54,20 +54,25 @@ def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
     kept = [location for location in older["add_locations"] if location["key"] not in locations]
     members, before, after = _members(older, newer), _writers(older), _writers(newer)
     return {
-        "position": newer["position"], "first": older.get("first", older["position"]), "kind": "update",
-        "state": newer["state"], "time": newer["time"],
+        "position": newer["position"],
+        "first": older.get("first", older["position"]),
+        "kind": "update",
+        "state": newer["state"],
+        "time": newer["time"],
         "set": {name: value for name, value in older["set"].items() if name not in newer["unset"]} | newer["set"],
         "unset": sorted({*older["unset"], *newer["unset"]} - set(newer["set"])),
         "add_locations": kept + newer["add_locations"],
         "remove_locations": sorted({*older["remove_locations"], *newer["remove_locations"]}),
-        "set_members": members["set_members"], "remove_members": members["remove_members"],
+        "set_members": members["set_members"],
+        "remove_members": members["remove_members"],
         "fresh_members": members["fresh_members"],
         "updates": updates_in(older) + updates_in(newer),
         "writers": {
             "attributes": before["attributes"] | after["attributes"],
-            "locations": before["locations"] | after["locations"], "members": before["members"] | after["members"],
+            "locations": before["locations"] | after["locations"],
+            "members": before["members"] | after["members"],
         },
-    }  # fmt: skip
+    }
 
 
 def _members(older: UpdatePatch, newer: UpdatePatch) -> _Members:

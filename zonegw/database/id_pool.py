@@ -93,8 +93,9 @@ class IdPool:
             logger.warning(
                 "%d image numbers are left, enough for %.1f hours at this rate; then new images have none until the "
                 "registry is reachable",
-                left, left / max(self.rate_per_s(), 1e-9) / 3600,
-            )  # fmt: skip
+                left,
+                left / max(self.rate_per_s(), 1e-9) / 3600,
+            )
         self._warned = low
 
     def _is_low(self, left: int) -> bool:

@@ -18,9 +18,7 @@ from typing import Final, Literal
 from zonegw.database.store import Txn, u64, uuid_text
 from zonegw.records import Image, MemberStatus
 
-SortKey = Literal[
-    "created_at", "updated_at", "name", "size", "status", "disk_format", "container_format", "id"
-]  # fmt: skip
+SortKey = Literal["created_at", "updated_at", "name", "size", "status", "disk_format", "container_format", "id"]
 
 ALL, PUBLIC, COMMUNITY, OWNER = b"a", b"p", b"c", b"o"
 _UNLISTED = b"x"
@@ -30,9 +28,15 @@ _MEMBER_CODES: dict[MemberStatus, bytes] = {"accepted": b"m", "pending": b"w", "
 # Bytes of a string that take part in the order; an LMDB key has at most 511.
 TEXT_BYTES = 200
 SORT_CODES: dict[SortKey, bytes] = {
-    "created_at": b"c", "updated_at": b"u", "name": b"n", "size": b"s", "status": b"t", "disk_format": b"d",
-    "container_format": b"f", "id": b"i",
-}  # fmt: skip
+    "created_at": b"c",
+    "updated_at": b"u",
+    "name": b"n",
+    "size": b"s",
+    "status": b"t",
+    "disk_format": b"d",
+    "container_format": b"f",
+    "id": b"i",
+}
 # The attributes that each key of an image depends on.
 _in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
 _in_one_key: Final = itemgetter(*SORT_CODES.keys() - {"id", "created_at"})
@@ -115,10 +119,13 @@ def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str |
 def _all_heads(image: Image) -> tuple[bytes, ...]:
     """Sort code and value for each index, without a call for each."""
     return (
-        b"c\x01" + u64(image["created_at"]), b"u\x01" + u64(image["updated_at"]), b"n" + sort_value(image, "name"),
-        b"s" + sort_value(image, "size"), b"i" + text_value(image["uuid"]),
+        b"c\x01" + u64(image["created_at"]),
+        b"u\x01" + u64(image["updated_at"]),
+        b"n" + sort_value(image, "name"),
+        b"s" + sort_value(image, "size"),
+        b"i" + text_value(image["uuid"]),
         *_common_heads(image["status"], image["disk_format"], image["container_format"]),
-    )  # fmt: skip
+    )
 
 
 @lru_cache(256)

@@ -135,9 +135,14 @@ class LocalStore(Store):
         self._ballast = Ballast(directory, limits.disk_ballast_bytes if sync else 0)
         refuse_empty(directory)
         self.env = lmdb.open(
-            str(directory), map_size=limits.store_map_size_bytes, max_dbs=len(TABLES) + 1, max_readers=16, mode=0o600,
-            sync=sync, readahead=False,
-        )  # fmt: skip
+            str(directory),
+            map_size=limits.store_map_size_bytes,
+            max_dbs=len(TABLES) + 1,
+            max_readers=16,
+            mode=0o600,
+            sync=sync,
+            readahead=False,
+        )
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
         self._notice_first_release()

@@ -42,16 +42,34 @@ def initial(create: CreateImage) -> Image:
     """The image that `create` makes, as this zone shows it until the registry has it."""
     attributes = create["attributes"]
     image: Image = {
-        "name": attributes["name"], "disk_format": attributes["disk_format"],
-        "container_format": attributes["container_format"], "visibility": attributes["visibility"],
-        "owner": attributes["owner"], "min_disk": attributes["min_disk"], "min_ram": attributes["min_ram"],
-        "protected": attributes["protected"], "os_hidden": attributes["os_hidden"],
-        "number": create.get("number"), "uuid": create["uuid"], "version": 0, "revision": 0,
-        "home_zone": create["home_zone"], "status": "queued", "size": None, "virtual_size": None, "checksum": None,
-        "os_hash_algo": None, "os_hash_value": None, "created_at": create["created_at"],
-        "updated_at": create["created_at"], "tags": create["tags"], "properties": create["properties"],
-        "locations": [], "members": {}, "attribute_versions": {},
-    }  # fmt: skip
+        "name": attributes["name"],
+        "disk_format": attributes["disk_format"],
+        "container_format": attributes["container_format"],
+        "visibility": attributes["visibility"],
+        "owner": attributes["owner"],
+        "min_disk": attributes["min_disk"],
+        "min_ram": attributes["min_ram"],
+        "protected": attributes["protected"],
+        "os_hidden": attributes["os_hidden"],
+        "number": create.get("number"),
+        "uuid": create["uuid"],
+        "version": 0,
+        "revision": 0,
+        "home_zone": create["home_zone"],
+        "status": "queued",
+        "size": None,
+        "virtual_size": None,
+        "checksum": None,
+        "os_hash_algo": None,
+        "os_hash_value": None,
+        "created_at": create["created_at"],
+        "updated_at": create["created_at"],
+        "tags": create["tags"],
+        "properties": create["properties"],
+        "locations": [],
+        "members": {},
+        "attribute_versions": {},
+    }
     if "listed_in" in create:
         image["listed_in"] = create["listed_in"]
     return image
@@ -64,10 +82,15 @@ def patch_of(position: int, time_us: int, command: Command, state: PatchState = 
     if command["op"] == "delete_image":
         return {"state": state, "time": time_us, "position": position, "kind": "delete"}
     patch: UpdatePatch = {
-        "state": state, "time": time_us, "position": position, "kind": "update", "set": command["set"],
-        "unset": command["unset"], "add_locations": command["add_locations"],
+        "state": state,
+        "time": time_us,
+        "position": position,
+        "kind": "update",
+        "set": command["set"],
+        "unset": command["unset"],
+        "add_locations": command["add_locations"],
         "remove_locations": command["remove_locations"],
-    }  # fmt: skip
+    }
     if "set_members" in command:
         patch["set_members"] = command["set_members"]
     if "remove_members" in command:

@@ -88,8 +88,12 @@ class Quarantine:
         size = len(data or b"")
         fits = used + size <= self._limits.quarantine_max_bytes
         row: QuarantineRow = {
-            "source": source, "key": key, "data": data if fits else None, "reason": reason, "since_us": self._now_us(),
-        }  # fmt: skip
+            "source": source,
+            "key": key,
+            "data": data if fits else None,
+            "reason": reason,
+            "since_us": self._now_us(),
+        }
         txn.put_row("quarantine", _place(source, key), row)
         txn.put_row("meta", _BYTES, used + (size if fits else 0))
         return fits

@@ -57,20 +57,30 @@ class Database(Subsystem):
         session, oldest_us = queue.session(read), queue.oldest_us(read)
         return {
             "learnt_projects": learnt.size(read)[0] if learnt.is_partial(read) else None,
-            "catalogue_images": self.catalogue.count(read), "queue_depth": queue.depth(read),
+            "catalogue_images": self.catalogue.count(read),
+            "queue_depth": queue.depth(read),
             "queue_oldest_s": None if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6),
-            "parked": queue.parked_count(read), "quarantined": self.quarantine.count(read),
-            "ids_low": self.ids.low(read), "ids_on_hand": runway.numbers, "runway_s": runway.seconds,
-            "id_rate_per_s": runway.rate_per_s, "sealed_blocks": sum(1 for block in blocks if block["sealed"]),
+            "parked": queue.parked_count(read),
+            "quarantined": self.quarantine.count(read),
+            "ids_low": self.ids.low(read),
+            "ids_on_hand": runway.numbers,
+            "runway_s": runway.seconds,
+            "id_rate_per_s": runway.rate_per_s,
+            "sealed_blocks": sum(1 for block in blocks if block["sealed"]),
             "block": {name: live[name] for name in ("first", "last", "next")} if live else None,
-            "session": session.uuid if session else None, "acked_sequence": session.acked_sequence if session else 0,
-            "sessions_lost": read.row("meta", b"losses") or [], "began_empty": zone_end.began_empty(read),
-            "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
-        }  # fmt: skip
+            "session": session.uuid if session else None,
+            "acked_sequence": session.acked_sequence if session else 0,
+            "sessions_lost": read.row("meta", b"losses") or [],
+            "began_empty": zone_end.began_empty(read),
+            "disk_free_bytes": free_bytes(self.store.directory),
+            "store_used_bytes": self.store.used_bytes(),
+        }
 
     def problems(self) -> Problems:
         read = self.store.committed()
         return {
-            "zone": zone_end.retired_problem(read), "disk": self.store.hanging(), "metadata room": self.store.problem(),
+            "zone": zone_end.retired_problem(read),
+            "disk": self.store.hanging(),
+            "metadata room": self.store.problem(),
             "quarantine": self.quarantine.problem(read),
-        }  # fmt: skip
+        }

@@ -79,10 +79,17 @@ class PendingWrite:
     def row(self) -> PendingWriteRow:
         """The stored form; `PendingWrite(**row)` reads it."""
         return {
-            "position": self.position, "uuid": self.uuid, "command": self.command, "enqueued_us": self.enqueued_us,
-            "create_position": self.create_position, "sequence": self.sequence, "payload": self.payload,
-            "previous_hash": self.previous_hash, "epoch": self.epoch, "reoffered": self.reoffered,
-        }  # fmt: skip
+            "position": self.position,
+            "uuid": self.uuid,
+            "command": self.command,
+            "enqueued_us": self.enqueued_us,
+            "create_position": self.create_position,
+            "sequence": self.sequence,
+            "payload": self.payload,
+            "previous_hash": self.previous_hash,
+            "epoch": self.epoch,
+            "reoffered": self.reoffered,
+        }
 
 
 @dataclass(slots=True)
@@ -107,9 +114,12 @@ class WriteQueue:
     """Operations on the queue, each inside the caller's transaction."""
 
     def __init__(
-        self, limits: Limits, *, now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        self,
+        limits: Limits,
+        *,
+        now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
         clock: Callable[[], float] = time.monotonic,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._limits = limits
         self._now_us = now_us
         self._clock = clock
@@ -119,9 +129,15 @@ class WriteQueue:
     # Enqueue and read.
 
     def append(
-        self, txn: Txn, uuid: str, command: Command, create_position: int | None = None, *, epoch: int = 0,
+        self,
+        txn: Txn,
+        uuid: str,
+        command: Command,
+        create_position: int | None = None,
+        *,
+        epoch: int = 0,
         reoffered: bool = False,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Queue `command` on image `uuid` and return its position. Raises StorageFull if the queue is full."""
         self.check_room(txn)
         return self.requeue(txn, uuid, command, create_position, epoch=epoch, reoffered=reoffered)
@@ -285,10 +301,14 @@ class WriteQueue:
                 session.acked_hash = chain_hash(write.previous_hash, write.payload)
                 _delete_row(txn, "queue", write, count)
                 row: RetainedRow = {
-                    "session": session.uuid, "ordinal": session.ordinal, "sequence": session.acked_sequence,
-                    "hash": session.acked_hash, "acked_us": acked_us, "result": result,
+                    "session": session.uuid,
+                    "ordinal": session.ordinal,
+                    "sequence": session.acked_sequence,
+                    "hash": session.acked_hash,
+                    "acked_us": acked_us,
+                    "result": result,
                     "write": None if result is None else write.row(),
-                }  # fmt: skip
+                }
                 txn.put_row("retained", u64(write.position), row)
         self.save_session(txn, session)
 
@@ -334,8 +354,12 @@ class WriteQueue:
         self, txn: Txn, write: PendingWrite, reason: Refusal, behind: int | None, session: str | None
     ) -> None:
         row: ParkedRow = {
-            "write": write.row(), "reason": reason, "behind": behind, "parked_us": self._now_us(), "session": session,
-        }  # fmt: skip
+            "write": write.row(),
+            "reason": reason,
+            "behind": behind,
+            "parked_us": self._now_us(),
+            "session": session,
+        }
         _put_row(txn, "parked", write, row)
         txn.put("parked_images", UUID(write.uuid).bytes + u64(write.position), b"")
 

@@ -86,10 +86,17 @@ class Listeners:
         cache = CacheV2(role.images, role.blobs.cache, role.machine.blobs.cached, role.copies.cache_management)
         parked = ParkedApi(_parked_writes(role), partial(_name_of, role), self._config.policy, self._config.limits)
         routes = parked.routes() + images_routes(
-            self._config, role.machine.metrics, self._downloads, images=role.images, data=role.data.image_data,
-            metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
+            self._config,
+            role.machine.metrics,
+            self._downloads,
+            images=role.images,
+            data=role.data.image_data,
+            metadefs=role.metadata.metadefs,
+            imports=role.importing.imports,
+            stores=role.data.stores,
+            cache=cache,
             encryption_keys=role.key_manager.encryption_keys,
-        )  # fmt: skip
+        )
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         routes += RestoreLeases(self._config.policy, self._config.limits).routes()
         routes += BackupsApi(role.data.backups).routes()
@@ -107,14 +114,17 @@ class Listeners:
         store, db, blobs, sync, garbage = role.store, role.db, role.blobs, role.sync, role.blobs.ledger.garbage
         wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
         nouns: list[Handlers] = [
-            ParkedHandlers(_parked_writes(role)), QuarantineHandlers(store, db.quarantine, sync.feed, wake),
-            QueueHandlers(store, db.queue, db.ids, sync.retries), _glance_handlers(role),
+            ParkedHandlers(_parked_writes(role)),
+            QuarantineHandlers(store, db.quarantine, sync.feed, wake),
+            QueueHandlers(store, db.queue, db.ids, sync.retries),
+            _glance_handlers(role),
             SalvageHandlers(store, db.catalogue, db.queue, blobs.own_stores, self._config.limits),
-            ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
+            ConversionHandlers(role.copies.conversion),
+            IncompleteHandlers(store, db.catalogue, blobs.reader),
             CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies),
             DataHandlers(role.images, blobs, role.data, role.uplink),
             WithdrawalHandlers(role.db, role.copies.prefetch, others),
-        ]  # fmt: skip
+        ]
         return [route for noun in nouns for route in noun.routes()]
 
     def images_app(self, status: Status, routes: Routes) -> web.Application:
@@ -155,9 +165,13 @@ class Listeners:
             "read_bufsize": limits.read_buffer_bytes,
         } | heads
         runner = web.AppRunner(
-            app, access_log=None, shutdown_timeout=limits.shutdown_grace_s,
-            lingering_time=limits.refused_body_max_s, auto_decompress=False, **options,
-        )  # fmt: skip
+            app,
+            access_log=None,
+            shutdown_timeout=limits.shutdown_grace_s,
+            lingering_time=limits.refused_body_max_s,
+            auto_decompress=False,
+            **options,
+        )
         await runner.setup()
         self.runners.append(runner)
         await Site(runner, self.connections, address, context).start()

@@ -66,12 +66,19 @@ class Machine:
     """
 
     def __init__(
-        self, config: Config, store: LocalStore, *, now_us: Callable[[], int] = wall_clock_us,
-        clock: Callable[[], float] = time.monotonic, zone_rows: Callable[[], Txn] | None = None,
-        own_stores: OwnStores | None = None, seen: Seen | None = None,
+        self,
+        config: Config,
+        store: LocalStore,
+        *,
+        now_us: Callable[[], int] = wall_clock_us,
+        clock: Callable[[], float] = time.monotonic,
+        zone_rows: Callable[[], Txn] | None = None,
+        own_stores: OwnStores | None = None,
+        seen: Seen | None = None,
         siblings: Siblings | None = None,
-        name: str = "", ask: Ask | None = None,
-    ) -> None:  # fmt: skip
+        name: str = "",
+        ask: Ask | None = None,
+    ) -> None:
         limits, rows = config.limits, zone_rows or store.committed
         self.store, self.ask = store, ask
         self.zone_rows = rows

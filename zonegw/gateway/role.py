@@ -51,10 +51,16 @@ class Role:
     FOLLOWED = ("staged", "imports", "uploads", "catalogue", "overlay", "meta")
 
     def __init__(
-        self, config: Config, uplink: Uplink, machine: Machine, store: Store | None = None, *,
-        now_us: Callable[[], int] = wall_clock_us, clock: Callable[[], float] = time.monotonic,
+        self,
+        config: Config,
+        uplink: Uplink,
+        machine: Machine,
+        store: Store | None = None,
+        *,
+        now_us: Callable[[], int] = wall_clock_us,
+        clock: Callable[[], float] = time.monotonic,
         new_uuid: Callable[[], UUID] = uuid4,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.config, self.uplink, self.machine, self.store = config, uplink, machine, store or machine.store
         self.store.on_commit(machine.metrics.commits.observe)
         self.background = Background(config.limits)

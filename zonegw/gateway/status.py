@@ -97,11 +97,16 @@ class Status:
         problems["dns"] = shared_resolver().problem()
         errors = {name: error for name, error in (problems | failures).items() if error}
         return {
-            "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
-            "feed_position": self.cursor(), **document, "tasks_failed": len(failures),
+            "zone": self.config.zone,
+            "gateway": self.config.gateway,
+            "state": self.state,
+            "feed_position": self.cursor(),
+            **document,
+            "tasks_failed": len(failures),
             "storage_full": int("metadata room" in errors or "data room" in errors),
-            "uptime_s": time.monotonic() - self._started, "errors": errors,
-        }  # fmt: skip
+            "uptime_s": time.monotonic() - self._started,
+            "errors": errors,
+        }
 
     def zone_problems(self) -> Problems:
         return {name: text for subsystem in self._subsystems for name, text in subsystem.zone_problems().items()}
@@ -112,9 +117,11 @@ class Status:
         position = self.catalogue.position(self.store.committed())
         limits, files = self.config.limits, self._stores.files()
         return document | {
-            "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
+            "online": document["state"] == ONLINE,
+            "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
-            "data_scrub_age_seconds": document["data_scrub_age_s"], "full_in_seconds": document["full_in_s"],
+            "data_scrub_age_seconds": document["data_scrub_age_s"],
+            "full_in_seconds": document["full_in_s"],
             "data_scrub_needed_bytes_per_second": document["data_scrub_needed_bytes_per_s"],
             "data_scrub_bytes_per_second": document["data_scrub_bytes_per_s"],
             "drain_estimate_seconds": document["drain_estimate_s"],
@@ -123,14 +130,18 @@ class Status:
             "link_received_bytes_per_second": document["link_received_bytes_per_s"],
             "notifications_oldest_seconds": document["notifications_oldest_s"],
             "notifications_dropped_total": document["notifications_dropped"],
-            "error": dict.fromkeys(document["errors"], 1), "space_kept": dict.fromkeys(document["space_kept"], 1),
-            "queue_oldest_seconds": document["queue_oldest_s"] or 0, "runway_seconds": document["runway_s"],
-            "feed_revision": position[1] if position else 0, "queue_depth_limit": limits.queue_depth_max,
-            "store_soft_limit_bytes": limits.store_soft_limit_bytes, "disk_reserve_bytes": limits.disk_reserve_bytes,
+            "error": dict.fromkeys(document["errors"], 1),
+            "space_kept": dict.fromkeys(document["space_kept"], 1),
+            "queue_oldest_seconds": document["queue_oldest_s"] or 0,
+            "runway_seconds": document["runway_s"],
+            "feed_revision": position[1] if position else 0,
+            "queue_depth_limit": limits.queue_depth_max,
+            "store_soft_limit_bytes": limits.store_soft_limit_bytes,
+            "disk_reserve_bytes": limits.disk_reserve_bytes,
             "data_used_bytes": {store.name: store.used_bytes for store in files},
             "data_limit_bytes": {store.name: store.max_bytes for store in files},
             "data_free_bytes": {store.name: store.free_bytes for store in files},
-        }  # fmt: skip
+        }
 
 
 def readiness(status: Callable[[], Status]) -> dict[str, Check]:

@@ -45,9 +45,13 @@ _DELETED_MAX = 4096
 
 
 def build_group_app(
-    routes: list[web.RouteDef], forwarded: Mapping[str, web.Application], replica: Replica, limits: Limits,
-    answers: Answers, cursor: Callable[[], str],
-) -> web.Application:  # fmt: skip
+    routes: list[web.RouteDef],
+    forwarded: Mapping[str, web.Application],
+    replica: Replica,
+    limits: Limits,
+    answers: Answers,
+    cursor: Callable[[], str],
+) -> web.Application:
     """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix.
 
     Answers have this gateway's feed position `cursor()`, which a follower passes on to the client of a write.
@@ -87,9 +91,14 @@ class PeerHandlers:
     """`invitation(join, claim)` is a sealed invitation."""
 
     def __init__(
-        self, roles: Roles, stores: ReplicatedStores, limits: Limits, *,
-        status: GroupStatus, invitation: Callable[[str, str | None], bytes],
-    ) -> None:  # fmt: skip
+        self,
+        roles: Roles,
+        stores: ReplicatedStores,
+        limits: Limits,
+        *,
+        status: GroupStatus,
+        invitation: Callable[[str, str | None], bytes],
+    ) -> None:
         self._roles, self._stores, self._limits = roles, stores, limits
         self._status, self._invitation = status, invitation
         self._deleted: OrderedDict[str, None] = OrderedDict()

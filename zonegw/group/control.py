@@ -75,9 +75,14 @@ class GroupHandlers:
         raft = {peer: member.raft for peer, member in replica.raft.members.effect.members.items()}
         identity = replica.store.identity
         record = msgspec.structs.replace(
-            replica.record, name=name, raft=raft, incarnation=incarnation, is_witness=is_witness,
-            epoch=identity.epoch, founders=list(identity.peers),
-        )  # fmt: skip
+            replica.record,
+            name=name,
+            raft=raft,
+            incarnation=incarnation,
+            is_witness=is_witness,
+            epoch=identity.epoch,
+            founders=list(identity.peers),
+        )
         token = Token.make(authority, [replica.addresses.api()[replica.name]])
         self._invitations.keep(token.join, token.seal(Invitation(record, files)))
         return str(token)

@@ -312,8 +312,9 @@ def spread(key: str, gateways: list[str]) -> list[str]:
 def _too_few(needed: int, cause: str) -> GatewaysAway:
     return GatewaysAway(
         f"image data must be on {needed} gateways of this zone, and too few can take them now (group.copies_min)",
-        cause=cause, retry_after_s=1,
-    )  # fmt: skip
+        cause=cause,
+        retry_after_s=1,
+    )
 
 
 def _may_be_elsewhere() -> GatewaysAway:

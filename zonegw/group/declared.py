@@ -84,9 +84,15 @@ def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Autho
     identity, members = decision.identity, dict(decision.membership.members)
     raft = {**rules.raft_peers, **{one: member.raft for one, member in members.items() if member.raft}}
     record = PeerRecord(
-        name, config.zone, config.gateway, identity.cluster_id, list(identity.peers), raft, identity.epoch,
+        name,
+        config.zone,
+        config.gateway,
+        identity.cluster_id,
+        list(identity.peers),
+        raft,
+        identity.epoch,
         identity.incarnation,
-    )  # fmt: skip
+    )
     PeerDirectory(rules.directory).replace(record, files_of(authority, name, identity.incarnation))
     if is_single:
         offline.found_alone(config, rules, store, _own(rules))

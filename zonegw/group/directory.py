@@ -48,9 +48,15 @@ class PeerRecord(msgspec.Struct, frozen=True):
     def make_store(self, directory: Path, *, recovering: bool = False) -> Identity:
         """Create an empty store of this peer. Raises StoreError if there is one."""
         return initialise(
-            directory, cluster_id=self.group_id, peer=self.name, peers=self.founders, epoch=self.epoch,
-            recovering=recovering, joined=self.incarnation > 1, incarnation=self.incarnation,
-        )  # fmt: skip
+            directory,
+            cluster_id=self.group_id,
+            peer=self.name,
+            peers=self.founders,
+            epoch=self.epoch,
+            recovering=recovering,
+            joined=self.incarnation > 1,
+            incarnation=self.incarnation,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +137,10 @@ def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witnes
     made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
     return {
         "ca.pem": certificates.certificate_pem(authority.certificate),
-        "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
+        "cert.pem": made.pem,
+        "key.pem": certificates.key_pem(made.key),
         **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
-    }  # fmt: skip
+    }
 
 
 def replica_directory(data_dir: Path) -> Path:

@@ -79,18 +79,28 @@ class GroupGateway:
         self.stores = ReplicatedStores(config, rules, self.peers)
         self._tokens = tokens.GroupTokens(replica.rows)
         self.machine = Machine(
-            config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
+            config,
+            store,
+            zone_rows=lambda: replica.rows,
+            own_stores=self.stores,
+            seen=self._tokens,
             siblings=PeerCaches(self.peers, limits),
-            name=replica.name, ask=self._ask,
-        )  # fmt: skip
+            name=replica.name,
+            ask=self._ask,
+        )
         self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
         self.repair = Repair(self.stores, self.peers, rules)
         reports = LeaderReports(replica, self.peers)
         self.roles = Roles(
-            config, rules, replica, self.machine, tasks=self._tasks_of, fail=self._fail,
+            config,
+            rules,
+            replica,
+            self.machine,
+            tasks=self._tasks_of,
+            fail=self._fail,
             new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
             keeps_uploads=self.peers.all_take_steps,
-        )  # fmt: skip
+        )
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
         self._router = Router(config, rules, replica, self.roles, self.peers)
@@ -126,22 +136,28 @@ class GroupGateway:
         images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
         zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
         operators = Surface(
-            "/operators", lambda role: listeners.operator_routes(role, self.peers) + self._control.routes(),
+            "/operators",
+            lambda role: listeners.operator_routes(role, self.peers) + self._control.routes(),
             routing.kind_for_operators,
-        )  # fmt: skip
+        )
         await listeners.start(
-            self.status, images=router.routes(images), interzone=router.routes(zones),
+            self.status,
+            images=router.routes(images),
+            interzone=router.routes(zones),
             operators=router.routes(operators),
-        )  # fmt: skip
+        )
         forwarded = {
             images.prefix: build_forwarded_images_app(router.forwarded_routes(images), limits),
             zones.prefix: build_forwarded_interzone_app(router.forwarded_routes(zones)),
             operators.prefix: build_operators_app(router.forwarded_routes(operators), limits),
         }
         handlers = PeerHandlers(
-            self.roles, self.stores, limits, status=self.status,
+            self.roles,
+            self.stores,
+            limits,
+            status=self.status,
             invitation=self._control.invitation,
-        )  # fmt: skip
+        )
         routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.blobs.cache, limits).routes()
         routes += self._leader.routes()
         app = build_group_app(
@@ -150,16 +166,23 @@ class GroupGateway:
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
         await listeners.listen(
-            app, self._rules.api_listen, self.replica.holder.server_context(),
-            max_line_size=FIELD_MAX_BYTES, max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
-        )  # fmt: skip
+            app,
+            self._rules.api_listen,
+            self.replica.holder.server_context(),
+            max_line_size=FIELD_MAX_BYTES,
+            max_field_size=FIELD_MAX_BYTES,
+            max_headers=FIELDS_MAX,
+        )
         self.roles.start()
         await self.replica.start()
         tasks: dict[str, Run] = {
-            "group status": self.status.run, "tokens": partial(self._tokens.run, self._record_tokens),
-            "probes": self.peers.probe, "ballast": self._keep_ballast, "group renewal": self.replica.holder.run,
+            "group status": self.status.run,
+            "tokens": partial(self._tokens.run, self._record_tokens),
+            "probes": self.peers.probe,
+            "ballast": self._keep_ballast,
+            "group renewal": self.replica.holder.run,
             "fitness": self.fitness.run,
-        }  # fmt: skip
+        }
         self._background.start(tasks, self._fail)
 
     async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:

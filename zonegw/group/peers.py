@@ -129,10 +129,15 @@ class _Pool(HttpConnector):
 
 def _session(pool: _Pool) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
-        connector=pool, middlewares=(send_once,), auto_decompress=False, timeout=aiohttp.ClientTimeout(total=None),
-        cookie_jar=aiohttp.DummyCookieJar(), max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
+        connector=pool,
+        middlewares=(send_once,),
+        auto_decompress=False,
+        timeout=aiohttp.ClientTimeout(total=None),
+        cookie_jar=aiohttp.DummyCookieJar(),
+        max_field_size=FIELD_MAX_BYTES,
+        max_headers=FIELDS_MAX,
         skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-    )  # fmt: skip
+    )
 
 
 class _Sent:
@@ -242,11 +247,18 @@ class Peers:
         """The gateways whose API doesn't answer, or whose settings differ from these."""
         urls = self._replica.addresses.api()
         return [
-            *(f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
-              "peer move` corrects it" for name, cause in self._unreachable.items()),
-            *(f"{what} of {name} and {self.name} differ: all gateways need the same"
-              for name, theirs in self._settings.items() for what in settings if theirs.get(what) != settings[what]),
-        ]  # fmt: skip
+            *(
+                f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
+                "peer move` corrects it"
+                for name, cause in self._unreachable.items()
+            ),
+            *(
+                f"{what} of {name} and {self.name} differ: all gateways need the same"
+                for name, theirs in self._settings.items()
+                for what in settings
+                if theirs.get(what) != settings[what]
+            ),
+        ]
 
     def leader_unreachable(self) -> PeerAway | None:
         """The refusal of writes at a follower that gets the log, and can't forward."""
@@ -293,9 +305,15 @@ class Peers:
         return await session.request(method, target, server_hostname=name, allow_redirects=False, **options)
 
     async def ask(
-        self, name: str, method: str, path: str, body: bytes | AsyncIterator[bytes] | None = None, *, max_s: float,
+        self,
+        name: str,
+        method: str,
+        path: str,
+        body: bytes | AsyncIterator[bytes] | None = None,
+        *,
+        max_s: float,
         headers: Any = None,
-    ) -> Answer:  # fmt: skip
+    ) -> Answer:
         """Send one request, once. `max_s` limits the wait for the answer, and for each piece of a streamed body, which
         is not begun before the gateway has accepted the request. Raises PeerAway, and errors of `body`."""
         sent = None if body is None or isinstance(body, bytes) else _Sent(body, max_s)

@@ -67,11 +67,14 @@ def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
     """The limits of the Raft engine in a gateway."""
     growth = max(1, limits.store_soft_limit_bytes / EngineLimits.db_soft_limit_bytes)
     return EngineLimits(
-        map_size_bytes=_MAP_FACTOR * limits.store_map_size_bytes, db_soft_limit_bytes=limits.store_map_size_bytes,
-        disk_reserve_bytes=limits.disk_reserve_bytes, leader_wait_s=rules.leader_wait_s,
-        log_keep_entries=_LOG_KEEP_ENTRIES, log_keep_bytes=_LOG_KEEP_BYTES,
+        map_size_bytes=_MAP_FACTOR * limits.store_map_size_bytes,
+        db_soft_limit_bytes=limits.store_map_size_bytes,
+        disk_reserve_bytes=limits.disk_reserve_bytes,
+        leader_wait_s=rules.leader_wait_s,
+        log_keep_entries=_LOG_KEEP_ENTRIES,
+        log_keep_bytes=_LOG_KEEP_BYTES,
         snapshot_reader_max_s=growth * EngineLimits.snapshot_reader_max_s,
-    )  # fmt: skip
+    )
 
 
 def translated(error: engine_errors.RegistryError) -> errors.GatewayError:
@@ -93,9 +96,15 @@ class Replica(Host):
     links: PeerLinks
 
     def __init__(
-        self, data_dir: Path, rules: GroupRules, limits: EngineLimits, connections: Connections, *,
-        fatal: Fatal = end_process, runtime: Runtime = Runtime(),  # noqa: B008 - frozen
-    ) -> None:  # fmt: skip
+        self,
+        data_dir: Path,
+        rules: GroupRules,
+        limits: EngineLimits,
+        connections: Connections,
+        *,
+        fatal: Fatal = end_process,
+        runtime: Runtime = Runtime(),  # noqa: B008 - frozen
+    ) -> None:
         self.directory = PeerDirectory(rules.directory)
         self.record = self.directory.read()
         timing = _of_witness(rules.timing) if self.record.is_witness else rules.timing
@@ -368,14 +377,19 @@ class Replica(Host):
         """Plain values for the status document. Only the leader knows which peers are `connected` and `behind`."""
         raft = self.raft
         return {
-            "name": self.name, "role": raft.role, "leader": raft.leader, "term": raft.term, "applied": raft.applied,
-            "voters": len(raft.status.voters), "voters_connected": 1 + sum(map(raft.is_connected, raft.others)),
+            "name": self.name,
+            "role": raft.role,
+            "leader": raft.leader,
+            "term": raft.term,
+            "applied": raft.applied,
+            "voters": len(raft.status.voters),
+            "voters_connected": 1 + sum(map(raft.is_connected, raft.others)),
             "integrity": self.integrity.status(),
             "peers": {
                 name: {**peer, "recovering": raft.status.is_known_to_recover(name)}
                 for name, peer in self.changes.members().items()
             },
-        }  # fmt: skip
+        }
 
 
 def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: Runtime) -> PeerStore:
@@ -385,6 +399,10 @@ def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: 
             "is lost, run `zonegw rejoin`: the other peers then fill it again"
         )
     return runtime.store(
-        directory, map_size_bytes=limits.map_size_bytes, peer=record.name, cluster_id=record.group_id,
-        sync=runtime.sync, program=PROGRAM,
-    )  # fmt: skip
+        directory,
+        map_size_bytes=limits.map_size_bytes,
+        peer=record.name,
+        cluster_id=record.group_id,
+        sync=runtime.sync,
+        program=PROGRAM,
+    )

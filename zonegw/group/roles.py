@@ -54,12 +54,20 @@ class Roles:
     """
 
     def __init__(
-        self, config: Config, rules: GroupRules, replica: Replica, machine: Machine, *,
-        new_uplink: Callable[[], Uplink], tasks: Callable[[Role], Mapping[str, Run]],
-        fail: Callable[[BaseException | None], None], now_us: Callable[[], int] = wall_clock_us,
-        clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4,
+        self,
+        config: Config,
+        rules: GroupRules,
+        replica: Replica,
+        machine: Machine,
+        *,
+        new_uplink: Callable[[], Uplink],
+        tasks: Callable[[Role], Mapping[str, Run]],
+        fail: Callable[[BaseException | None], None],
+        now_us: Callable[[], int] = wall_clock_us,
+        clock: Callable[[], float] = time.monotonic,
+        new_uuid: Callable[[], UUID] = uuid4,
         keeps_uploads: Callable[[], bool] = lambda: True,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._config, self._rules, self._replica, self._machine = config, rules, replica, machine
         self._new_uplink, self._tasks, self._fail = new_uplink, tasks, fail
         self._now_us, self._clock, self._new_uuid = now_us, clock, new_uuid
@@ -153,9 +161,16 @@ class Roles:
         replica = self._replica
         store = ReplicatedStore(replica, replica.store.path, self._config.limits, leads=leads, is_copy=self._is_copy)
         role = GroupRole(
-            replica, self._config, self._new_uplink(), self._machine, store, leads=leads, now_us=self._now_us,
-            clock=self._clock, new_uuid=self._new_uuid,
-        )  # fmt: skip
+            replica,
+            self._config,
+            self._new_uplink(),
+            self._machine,
+            store,
+            leads=leads,
+            now_us=self._now_us,
+            clock=self._clock,
+            new_uuid=self._new_uuid,
+        )
         if leads and self._is_copy:
             with store.transaction() as txn:
                 txn.after_commit(self._note_original)

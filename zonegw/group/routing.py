@@ -49,10 +49,20 @@ MISDIRECTED = 421
 ORIGIN_HEADER = "X-Zonegw-Origin"
 # Between two attempts while the same gateway counts as the leader.
 _RETRY_S = 0.05
-_OF_CONNECTION = frozenset({
-    "connection", "keep-alive", "transfer-encoding", "te", "upgrade", "expect", "host", "date", "server",
-    "content-length",
-})  # fmt: skip
+_OF_CONNECTION = frozenset(
+    {
+        "connection",
+        "keep-alive",
+        "transfer-encoding",
+        "te",
+        "upgrade",
+        "expect",
+        "host",
+        "date",
+        "server",
+        "content-length",
+    }
+)
 _NOT_FORWARDED = _OF_CONNECTION | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
 # The write for which this task asks the leader.
 _WRITE: ContextVar[web.Request | None] = ContextVar("write", default=None)
@@ -260,9 +270,13 @@ class Router:
         return await here()
 
     async def ask(
-        self, leader: str, method: str, path: str, body: bytes | AsyncIterator[bytes] | None,
+        self,
+        leader: str,
+        method: str,
+        path: str,
+        body: bytes | AsyncIterator[bytes] | None,
         headers: list[tuple[str, str]] | None = None,
-    ) -> Answer:  # fmt: skip
+    ) -> Answer:
         """The leader's answer, within `at_leader`. Raises OutcomeUnknown."""
         try:
             answer = await self._peers.ask(leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s)

@@ -119,9 +119,12 @@ def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iter
 
 
 def entries(
-    base: bytes, commit: bytes, tables: Mapping[str, Mapping[bytes, bytes | None]], counts: Sequence[int],
+    base: bytes,
+    commit: bytes,
+    tables: Mapping[str, Mapping[bytes, bytes | None]],
+    counts: Sequence[int],
     part_bytes: int = PART_BYTES_MAX,
-) -> Iterator[bytes]:  # fmt: skip
+) -> Iterator[bytes]:
     """The log entries of one commit, which follows the commit `base`."""
     coded = ((CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items())
     changes = _encode([(key, None if value is None else sealed(key, value)) for key, value in coded])

@@ -36,22 +36,27 @@ def gauges_of_peer(replica: Replica) -> dict[str, Any]:
     integrity = replica.integrity.status()
     connected = {name: raft.is_connected(name) for name in raft.others}
     return {
-        "group_has_leader": raft.leader is not None, "group_recovering": raft.recovering, "group_term": raft.term,
-        "group_applied_index": raft.applied, "group_voters": len(raft.status.voters),
-        "group_voters_connected": 1 + sum(connected.values()), "group_peer_connected": connected,
+        "group_has_leader": raft.leader is not None,
+        "group_recovering": raft.recovering,
+        "group_term": raft.term,
+        "group_applied_index": raft.applied,
+        "group_voters": len(raft.status.voters),
+        "group_voters_connected": 1 + sum(connected.values()),
+        "group_peer_connected": connected,
         "group_stalled_seconds_total": raft.stalls.total_s,
         "group_digest_mismatches_total": integrity["digest"]["mismatches"],
         "group_digest_compared_age_seconds": integrity["digest"]["compared_age_s"],
         "group_scrub_pass_age_seconds": integrity["scrub"]["finished_age_s"],
-    }  # fmt: skip
+    }
 
 
 def gauges_of_witness(replica: Replica) -> dict[str, Any]:
     """All gauges of a witness."""
     return gauges_of_peer(replica) | {
-        "error": {"group": 1} if replica.problem() else {}, "disk_free_bytes": replica.store.free_disk_bytes(),
+        "error": {"group": 1} if replica.problem() else {},
+        "disk_free_bytes": replica.store.free_disk_bytes(),
         "disk_reserve_bytes": replica.limits.disk_reserve_bytes,
-    }  # fmt: skip
+    }
 
 
 class LeaderReports:

@@ -66,9 +66,11 @@ class Rows(Txn):
     __slots__ = ("_log",)
 
     def __init__(
-        self, log: State, on_damage: Callable[[DamagedRow], None] = lambda _row: None,
+        self,
+        log: State,
+        on_damage: Callable[[DamagedRow], None] = lambda _row: None,
         callbacks: Callbacks | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(on_damage, callbacks)
         self._log = log
 
@@ -106,9 +108,13 @@ class _Pending(Rows):
     __slots__ = ("_counts", "_layers")
 
     def __init__(
-        self, log: Log, on_damage: Callable[[DamagedRow], None], layers: list[Tables],
-        counts: list[int], callbacks: Callbacks | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        log: Log,
+        on_damage: Callable[[DamagedRow], None],
+        layers: list[Tables],
+        counts: list[int],
+        callbacks: Callbacks | None = None,
+    ) -> None:
         super().__init__(log, on_damage, callbacks)
         self._layers, self._counts = layers, counts
 

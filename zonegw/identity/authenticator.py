@@ -118,9 +118,14 @@ class KeystoneTokens:
     """
 
     def __init__(
-        self, config: KeystoneAuth, seen: Seen, limits: Limits, *, now_us: Callable[[], int],
+        self,
+        config: KeystoneAuth,
+        seen: Seen,
+        limits: Limits,
+        *,
+        now_us: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._config, self._now_us, self._clock = config, now_us, clock
         self.keystone = Keystone(config, limits.keystone_requests_max, now_us=now_us, clock=clock)
         self._seen = seen

@@ -272,13 +272,16 @@ class Keystone:
             )
         rules = token.application_credential.access_rules if token.application_credential else None
         return {
-            "user": token.user.id, "project": token.project.id if token.project else None,
+            "user": token.user.id,
+            "project": token.project.id if token.project else None,
             "roles": sorted({role.name.lower() for role in token.roles}),
-            "expires_at": _microseconds(token.expires_at), "confirmed_at": self._now_us(),
+            "expires_at": _microseconds(token.expires_at),
+            "confirmed_at": self._now_us(),
             "access_rules": None if rules is None else self._for_this_service(rules),
-            "user_domain_id": token.user.domain.id, "is_admin_project": token.is_admin_project,
+            "user_domain_id": token.user.domain.id,
+            "is_admin_project": token.is_admin_project,
             "project_domain_id": token.project.domain.id if token.project else None,
-        }  # fmt: skip
+        }
 
     def _for_this_service(self, rules: list[AccessRule]) -> list[AccessRule]:
         """The rules that can permit a request here. Raises Forbidden if they are too many or too long."""

@@ -98,8 +98,9 @@ class Activity:
             # Clients wait until the first attribute is empty, so both stay after the end of the import.
             remaining = "" if job.done else ",".join(job.stores)
             image = image | {
-                "os_glance_importing_to_stores": remaining, "os_glance_failed_import": ",".join(job.failed),
-            }  # fmt: skip
+                "os_glance_importing_to_stores": remaining,
+                "os_glance_failed_import": ",".join(job.failed),
+            }
             if not job.done:
                 return image | {"status": "importing"} if queued else image
         if queued and (transfer is not None or staged_bytes is not None):

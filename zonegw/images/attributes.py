@@ -15,18 +15,29 @@ Formats = Mapping[str, tuple[str, ...]]
 USUAL_FORMATS: Formats = {"disk_format": DISK_FORMATS, "container_format": CONTAINER_FORMATS}
 VISIBILITIES = ("community", "public", "private", "shared")
 DEFAULTS: Mapping[str, Any] = {
-    "name": None, "disk_format": None, "container_format": None, "visibility": "shared", "owner": None, "min_disk": 0,
-    "min_ram": 0, "protected": False, "os_hidden": False,
-}  # fmt: skip
+    "name": None,
+    "disk_format": None,
+    "container_format": None,
+    "visibility": "shared",
+    "owner": None,
+    "min_disk": 0,
+    "min_ram": 0,
+    "protected": False,
+    "os_hidden": False,
+}
 """All attributes that clients can set, with the values of an image that is created without them."""
 INT32_MAX = 2**31 - 1
 OR_RAISE = f"or have an operator run `raftreg level raise` for feature level {WIDE_LEVEL}"
 
 
 def check_attributes(
-    attributes: Mapping[str, Any], properties: Mapping[str, Any], tags: list[str], limits: Limits,
-    before: Mapping[str, Any] | None = None, formats: Formats = USUAL_FORMATS,
-) -> None:  # fmt: skip
+    attributes: Mapping[str, Any],
+    properties: Mapping[str, Any],
+    tags: list[str],
+    limits: Limits,
+    before: Mapping[str, Any] | None = None,
+    formats: Formats = USUAL_FORMATS,
+) -> None:
     """Check what a client sets. Formats that the image had `before` can stay: it may be from another zone or a Glance.
     Raises BadRequest or BodyTooLarge."""
     _check_length("name", attributes["name"], limits.name_max_chars)
@@ -110,9 +121,15 @@ def check_tags(tags: list[str], limits: Limits) -> None:
 
 
 def check_within(
-    limits: Limits, attributes: Mapping[str, Any], properties: Mapping[str, Any], tags: list[str], before: Image | None,
-    formats: Formats, *, hides: bool,
-) -> None:  # fmt: skip
+    limits: Limits,
+    attributes: Mapping[str, Any],
+    properties: Mapping[str, Any],
+    tags: list[str],
+    before: Image | None,
+    formats: Formats,
+    *,
+    hides: bool,
+) -> None:
     """As `check_attributes`, but what was above a limit `before` only must not grow. With `hides`, a quarter of the
     room is kept for hidden properties."""
     if hides:

@@ -245,9 +245,17 @@ class Images:
             raise BadRequest(f"Invalid value {name!r:.80} for disk_format: use one of {', '.join(self._disk_formats)}")
 
     def append_create(
-        self, txn: Txn, request: Request, uuid: str, attributes: Attributes, properties: dict[str, str],
-        tags: list[str], *, numbered: bool = False, like: Image | None = None,
-    ) -> Image:  # fmt: skip
+        self,
+        txn: Txn,
+        request: Request,
+        uuid: str,
+        attributes: Attributes,
+        properties: dict[str, str],
+        tags: list[str],
+        *,
+        numbered: bool = False,
+        like: Image | None = None,
+    ) -> Image:
         """Queue the create of an image that was checked; returns the image. `like` is the one that it replaces."""
         if self.catalogue.is_used(txn, uuid):
             raise Conflict(f"Image ID {uuid} already exists!")
@@ -255,10 +263,15 @@ class Images:
         self.queue.check_share(txn, request.who.project)
         self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
         command: CreateImage = {
-            "op": "create_image", "actor": self._actor(request), "uuid": uuid, "attributes": attributes,
-            "properties": properties, "tags": tags, "home_zone": self.zone,
+            "op": "create_image",
+            "actor": self._actor(request),
+            "uuid": uuid,
+            "attributes": attributes,
+            "properties": properties,
+            "tags": tags,
+            "home_zone": self.zone,
             "created_at": self.catalogue.now_us() if like is None else max(1, like["created_at"]),
-        }  # fmt: skip
+        }
         if like is None:
             own = server_disks.without_inherited(properties, attributes["name"])
             command["properties"] = rotation.in_order(txn, own, command["created_at"])
@@ -367,9 +380,13 @@ class Images:
         return after
 
     def _check_attributes(
-        self, who: Identity, attributes: Mapping[str, Any], properties: dict[str, str], tags: list[str],
+        self,
+        who: Identity,
+        attributes: Mapping[str, Any],
+        properties: dict[str, str],
+        tags: list[str],
         before: Image | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Check what `who` sees and sets of an image. Room is kept for properties that are hidden from this client:
         their number and size must not show in refusals. What was above a limit `before` an update must not grow."""
         hides = not self.protections.reads_all(who)
@@ -420,10 +437,17 @@ class Images:
         await self.change(request, uuid, Changes({"tags": [t for t in image["tags"] if t != tag]}), "modify_image")
 
     def append_update(
-        self, txn: Txn, request: Request, image: Image, changes: Changes,
-        *, add_locations: Sequence[Location] = (), remove_locations: Sequence[str] = (), conditional: bool = True,
+        self,
+        txn: Txn,
+        request: Request,
+        image: Image,
+        changes: Changes,
+        *,
+        add_locations: Sequence[Location] = (),
+        remove_locations: Sequence[str] = (),
+        conditional: bool = True,
         undeleted: Undeleted | None = None,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Queue an update and return its position. `conditional` has the registry refuse it if another client has
         changed the same attributes. `remove_locations` are keys. Raises BodyTooLarge if the image would outgrow what
         the registry accepts. This zone's prefetched copy changes without the queue, at position 0."""
@@ -434,9 +458,14 @@ class Images:
             if add_locations or not remove_locations:
                 return 0
         command: UpdateImage = {
-            "op": "update_image", "actor": self._actor(request), "image": self._reference(image), "set": changes.set,
-            "unset": changes.unset, "add_locations": [*add_locations], "remove_locations": [*remove_locations],
-        }  # fmt: skip
+            "op": "update_image",
+            "actor": self._actor(request),
+            "image": self._reference(image),
+            "set": changes.set,
+            "unset": changes.unset,
+            "add_locations": [*add_locations],
+            "remove_locations": [*remove_locations],
+        }
         if changes.set_members or changes.remove_members:
             command["set_members"], command["remove_members"] = changes.set_members, changes.remove_members
         if conditional:
@@ -464,9 +493,15 @@ class Images:
         values = {} if image["checksum"] else {"checksum": measured["md5"]}
         values |= {} if image["os_hash_value"] else {"os_hash_algo": "sha512", "os_hash_value": measured["sha512"]}
         command: UpdateImage = {
-            "op": "update_image", "actor": self._actor(request), "image": self._reference(image), "set": values,
-            "unset": [], "add_locations": [measured], "remove_locations": [], "late_hashes": True,
-        }  # fmt: skip
+            "op": "update_image",
+            "actor": self._actor(request),
+            "image": self._reference(image),
+            "set": values,
+            "unset": [],
+            "add_locations": [measured],
+            "remove_locations": [],
+            "late_hashes": True,
+        }
         self._append(txn, request, image["uuid"], command, image["updated_at"])
 
     async def delete(self, request: Request, uuid: str) -> None:
@@ -489,8 +524,10 @@ class Images:
                     self.events.image_changed(txn, image, None)
             else:
                 command: DeleteImage = {
-                    "op": "delete_image", "actor": self._actor(request), "image": self._reference(image),
-                }  # fmt: skip
+                    "op": "delete_image",
+                    "actor": self._actor(request),
+                    "image": self._reference(image),
+                }
                 if is_rotated and has_servers:
                     command["rotated"] = True
                 position = self._append(txn, request, image["uuid"], command)

@@ -116,9 +116,14 @@ class Members:
         return found
 
     def _read_shared(
-        self, who: Identity, project: str, scopes: list[bytes], after: bytes | None, turn: Turn,
+        self,
+        who: Identity,
+        project: str,
+        scopes: list[bytes],
+        after: bytes | None,
+        turn: Turn,
         found: list[tuple[int, bool]],
-    ) -> bytes | None:  # fmt: skip
+    ) -> bytes | None:
         """Add to `found` for one turn; returns after which place the next one goes on."""
         txn = self._images.store.committed()
         for place, uuid in self._images.catalogue.walk(txn, scopes, "created_at", reverse=True, after=after):

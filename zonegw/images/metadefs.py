@@ -35,9 +35,11 @@ Edit = Callable[[Document], None]
 # How often a write is tried while others change the same namespace.
 ATTEMPTS_MAX = 5
 _ADDING = {
-    "objects": "add_metadef_object", "properties": "add_metadef_property", "tags": "add_metadef_tag",
+    "objects": "add_metadef_object",
+    "properties": "add_metadef_property",
+    "tags": "add_metadef_tag",
     "resource_type_associations": "add_metadef_resource_type_association",
-}  # fmt: skip
+}
 
 
 class Registry(Protocol):
@@ -166,9 +168,12 @@ class Metadefs:
                 await self._reached((self._catalogue.epoch(self._store.committed()), revision))
         now = self._catalogue.now_us()
         after: Metadef = {
-            "namespace": namespace, "revision": revision, "created_at": before["created_at"] if before else now,
-            "updated_at": now, "definition": definition or {},
-        }  # fmt: skip
+            "namespace": namespace,
+            "revision": revision,
+            "created_at": before["created_at"] if before else now,
+            "updated_at": now,
+            "definition": definition or {},
+        }
         if self._events:
             self._events.namespace_changed(before, None if definition is None else after, action)
         return after

@@ -176,9 +176,15 @@ def _marked(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image 
 
 
 async def _walked_page(
-    images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn, sort: ListKey, value: bytes,
+    images: Images,
+    who: Identity,
+    query: ListQuery,
+    scopes: list[bytes],
+    turn: Turn,
+    sort: ListKey,
+    value: bytes,
     reverse: bool,
-) -> Page:  # fmt: skip
+) -> Page:
     """A page that is read from the index in its order."""
     txn, limits = images.store.committed(), images.limits
     mark = _marked(images, txn, who, query)

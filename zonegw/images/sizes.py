@@ -26,9 +26,10 @@ _IMAGE_BYTES, _PROPERTY_BYTES, _MEMBER_BYTES, _LOCATION_BYTES = 2 * KIB, 24, 96,
 def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
     """Raises BodyTooLarge if the registry has no room for the image `after` an update."""
     items_max, metadata_max, row_max, hint = (
-        (WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES, WIDE_ROW_MAX_BYTES, "") if is_wide
+        (WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES, WIDE_ROW_MAX_BYTES, "")
+        if is_wide
         else (ITEMS_MAX, METADATA_MAX_BYTES, ROW_MAX_BYTES, f": remove some, {OR_RAISE}")
-    )  # fmt: skip
+    )
     for name in ("properties", "tags", "members"):
         if len(after[name]) > max(items_max, len(before[name])):
             raise BodyTooLarge(f"an image can have at most {items_max} {name}{hint}")

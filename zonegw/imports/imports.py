@@ -249,11 +249,23 @@ class Imports:
     def _job(self, step: StartImport, targets: list[str]) -> Job:
         who, wanted, now = step.request.who, step.wanted, self._images.catalogue.now_us()
         return Job(
-            id=step.job, uuid=step.uuid, method=wanted.method, stores=targets, must_succeed=wanted.must_succeed,
-            user=who.user, project=who.project, roles=sorted(who.roles), created_us=now, updated_us=now,
-            request_id=step.request.request_id, uri=wanted.uri, sha512=wanted.sha512, identity=who, holder=step.holder,
+            id=step.job,
+            uuid=step.uuid,
+            method=wanted.method,
+            stores=targets,
+            must_succeed=wanted.must_succeed,
+            user=who.user,
+            project=who.project,
+            roles=sorted(who.roles),
+            created_us=now,
+            updated_us=now,
+            request_id=step.request.request_id,
+            uri=wanted.uri,
+            sha512=wanted.sha512,
+            identity=who,
+            holder=step.holder,
             signature_check=step.check,
-        )  # fmt: skip
+        )
 
     async def sweep(self) -> None:
         """At the leader; never returns."""

@@ -205,17 +205,22 @@ class WebDownload:
         return aiohttp.ClientSession(
             connector=connector,
             timeout=aiohttp.ClientTimeout(total=None, connect=idle, sock_connect=idle, sock_read=idle),
-            cookie_jar=aiohttp.DummyCookieJar(), auto_decompress=False, trust_env=False,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            auto_decompress=False,
+            trust_env=False,
             headers={"Accept-Encoding": "identity", "User-Agent": "zonegw"},
-        )  # fmt: skip
+        )
 
     async def _by_proxy(
         self, session: aiohttp.ClientSession, url: URL, headers: dict[str, str], proxy: URL
     ) -> aiohttp.ClientResponse:
         get = partial(
-            session.get, headers=headers | {"Host": url.host_port_subcomponent or ""}, proxy=proxy,
-            server_hostname=url.raw_host if url.scheme == "https" else None, allow_redirects=False,
-        )  # fmt: skip
+            session.get,
+            headers=headers | {"Host": url.host_port_subcomponent or ""},
+            proxy=proxy,
+            server_hostname=url.raw_host if url.scheme == "https" else None,
+            allow_redirects=False,
+        )
         *others, last = await self._for_proxy(url)
         for target in others:
             with suppress(aiohttp.ClientHttpProxyError):

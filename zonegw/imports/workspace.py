@@ -128,11 +128,15 @@ class Workspace:
         """The gateway's environment may have secrets."""
         kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONHOME") if name in os.environ}
         return subprocess.Popen(
-            [sys.executable, "-BPS", worker.__file__, str(self.largest.size), *arguments], bufsize=0,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True,
+            [sys.executable, "-BPS", worker.__file__, str(self.largest.size), *arguments],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            start_new_session=True,
             pass_fds=[file.fileno() for file in self._files.values()],
             env=kept | {"PYTHONPATH": os.pathsep.join(sys.path)},
-        )  # fmt: skip
+        )
 
     async def _watch(self, child: subprocess.Popen[bytes]) -> Ended:
         output = errors = b""

@@ -182,10 +182,11 @@ class Broker:
         kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
         await self._ensure(channel.exchange_declare, rules.exchange, exchange_type="topic", **kind)
         of_quorum = {
-            "x-queue-type": "quorum", "x-delivery-limit": rules.quorum_delivery_limit,
+            "x-queue-type": "quorum",
+            "x-delivery-limit": rules.quorum_delivery_limit,
             "x-max-in-memory-length": rules.quorum_max_memory_length,
             "x-max-in-memory-bytes": rules.quorum_max_memory_bytes,
-        }  # fmt: skip
+        }
         arguments = {name: value for name, value in of_quorum.items() if value and rules.quorum}
         for queue in (f"{topic}.{priority}" for topic in rules.topics):
             await self._ensure(channel.queue_declare, queue, arguments=arguments, **kind)
@@ -229,9 +230,12 @@ class Broker:
             content_type="application/json", content_encoding="utf-8", delivery_mode=2, headers={}
         )
         answer = await self._channel.basic_publish(
-            _body(event, topic, self._rules.publisher_id), exchange=self._rules.exchange,
-            routing_key=f"{topic}.{event.priority}", properties=properties, mandatory=True,
-        )  # fmt: skip
+            _body(event, topic, self._rules.publisher_id),
+            exchange=self._rules.exchange,
+            routing_key=f"{topic}.{event.priority}",
+            properties=properties,
+            mandatory=True,
+        )
         if not isinstance(answer, spec.Basic.Ack):
             raise ConnectionError("no queue has taken a message")
 
@@ -240,8 +244,12 @@ def _body(event: Event, topic: str, publisher: str) -> bytes:
     """It is the same when it is sent again, so that listeners can tell."""
     at = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
     message = {
-        "message_id": event.id, "_unique_id": uuid5(UUID(event.id), topic).hex, "publisher_id": publisher,
-        "event_type": event.type, "priority": event.priority.upper(), "payload": event.payload,
+        "message_id": event.id,
+        "_unique_id": uuid5(UUID(event.id), topic).hex,
+        "publisher_id": publisher,
+        "event_type": event.type,
+        "priority": event.priority.upper(),
+        "payload": event.payload,
         "timestamp": at.isoformat(" ", "microseconds"),
-    }  # fmt: skip
+    }
     return orjson.dumps({"oslo.version": "2.0", "oslo.message": orjson.dumps(message).decode()})

@@ -14,13 +14,39 @@ Described = Iterator[tuple[str, Payload]]
 
 _LIVE = {"deleted": False, "deleted_at": None}
 _OF_IMAGES = (
-    "name", "status", "min_disk", "min_ram", "protected", "checksum", "owner", "disk_format", "container_format",
-    "size", "virtual_size", "visibility", "properties", "tags",
-)  # fmt: skip
+    "name",
+    "status",
+    "min_disk",
+    "min_ram",
+    "protected",
+    "checksum",
+    "owner",
+    "disk_format",
+    "container_format",
+    "size",
+    "virtual_size",
+    "visibility",
+    "properties",
+    "tags",
+)
 _OF_SCHEMAS = (
-    "type", "title", "description", "default", "minimum", "maximum", "enum", "pattern", "minLength", "maxLength",
-    "confidential", "items", "uniqueItems", "minItems", "maxItems", "additionalItems",
-)  # fmt: skip
+    "type",
+    "title",
+    "description",
+    "default",
+    "minimum",
+    "maximum",
+    "enum",
+    "pattern",
+    "minLength",
+    "maxLength",
+    "confidential",
+    "items",
+    "uniqueItems",
+    "minItems",
+    "maxItems",
+    "additionalItems",
+)
 # By part of a namespace: the name in events, and the fields.
 _PARTS = {
     "resource_type_associations": ("resource_type", ("prefix", "properties_target")),
@@ -95,10 +121,15 @@ def _of_members(before: Image, after: Image, now_us: int) -> Described:
 def of_task(job: Job, keep_us: int) -> Described:
     """For its new status."""
     payload = {
-        "id": job.id, "type": "api_image_import", "status": job.status, "result": None, "owner": job.project,
-        "message": None, "expires_at": _time(job.updated_us + keep_us * job.done),
+        "id": job.id,
+        "type": "api_image_import",
+        "status": job.status,
+        "result": None,
+        "owner": job.project,
+        "message": None,
+        "expires_at": _time(job.updated_us + keep_us * job.done),
         **_times({"created_at": job.created_us, "updated_at": job.updated_us}),
-    }  # fmt: skip
+    }
     yield _OF_TASK_STATUS.get(job.status, f"task.{job.status}"), payload
     if job.done:  # Glance sends it last, with the task as it was created
         yield "task.run", payload | {"status": "pending"}

@@ -81,9 +81,10 @@ class Publisher:
         """Fields of the status."""
         sums = totals(read := self._store.committed())
         return {
-            "notifications_waiting": sums.waiting, "notifications_dropped": sums.dropped,
+            "notifications_waiting": sums.waiting,
+            "notifications_dropped": sums.dropped,
             "notifications_oldest_s": self._outbox.oldest_s(read),
-        }  # fmt: skip
+        }
 
 
 def _reason(error: BaseException) -> str:

@@ -55,10 +55,16 @@ class CacheHandlers:
         state = "fetching" if received is not None else "cached" if key else uncached
         size = known.size if known else image["size"] if image else None
         return _described(
-            uuid, size, state, name=image["name"] if image else None, gone=image is None, received=received,
-            pinned=known.pinned if known else None, prefetched=bool(known and known.prefetched),
+            uuid,
+            size,
+            state,
+            name=image["name"] if image else None,
+            gone=image is None,
+            received=received,
+            pinned=known.pinned if known else None,
+            prefetched=bool(known and known.prefetched),
             last_used_us=self._cache.last_used_us(key) if key and self._cache.files().get(key) is not None else None,
-        )  # fmt: skip
+        )
 
     async def pin(self, request: web.Request) -> web.Response:
         """Fetch the data, and keep them until the image is unpinned or deleted."""

@@ -166,9 +166,10 @@ def _held(held: Held) -> dict[str, Any]:
 def _orphan(orphan: Orphan) -> dict[str, Any]:
     image = orphan.image
     of_image = {
-        "image": image["uuid"] if image else None, "number": image["number"] if image else None,
+        "image": image["uuid"] if image else None,
+        "number": image["number"] if image else None,
         "name": image["name"] if image else None,
-    }  # fmt: skip
+    }
     return {"store": orphan.store, "key": orphan.key, "bytes": orphan.size, "age_s": orphan.age_s, **of_image}
 
 

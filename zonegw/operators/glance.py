@@ -61,9 +61,18 @@ class GlanceHandlers:
     """Handlers of /glance. `reached` waits until the feed has brought a position."""
 
     def __init__(
-        self, config: Config, store: Store, catalogue: Catalogue, queue: WriteQueue, own: OwnStores, reader: Reader,
-        uplink: Uplink, reached: Callable[[Position], Awaitable[None]], zone: Zone, copies: GlanceCopies,
-    ) -> None:  # fmt: skip
+        self,
+        config: Config,
+        store: Store,
+        catalogue: Catalogue,
+        queue: WriteQueue,
+        own: OwnStores,
+        reader: Reader,
+        uplink: Uplink,
+        reached: Callable[[Position], Awaitable[None]],
+        zone: Zone,
+        copies: GlanceCopies,
+    ) -> None:
         self._config, self._store, self._catalogue, self._queue = config, store, catalogue, queue
         self._own, self._reader, self._uplink, self._reached = own, reader, uplink, reached
         self._zone, self._copies = zone, copies
@@ -110,14 +119,16 @@ class GlanceHandlers:
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
         return [
             {
-                "uuid": _spelled(image), "is_of_zone": zone in (image["home_zone"], *image.get("imported", ())),
+                "uuid": _spelled(image),
+                "is_of_zone": zone in (image["home_zone"], *image.get("imported", ())),
                 "objects": [(at["store"], keys.name_of(at["key"])) for at in self._adopted(image)],
                 "named_after_others": [
                     name for at in self._adopted(image) if (name := namesake(at["key"])) != image["uuid"]
                 ],
             }
-            for image in images if image is not None
-        ]  # fmt: skip
+            for image in images
+            if image is not None
+        ]
 
     def _adopted(self, image: Image) -> list[Location]:
         return [at for at in image["locations"] if at["zone"] == self._config.zone and keys.is_adopted(at["key"])]
@@ -157,22 +168,28 @@ class GlanceHandlers:
             return known | {"image": None, "is_deleted": self._catalogue.is_used(read, uuid)}
         members = [
             {
-                "member_id": outward(project), "status": one["status"], "created_at": timestamp(one["created_at"]),
+                "member_id": outward(project),
+                "status": one["status"],
+                "created_at": timestamp(one["created_at"]),
                 "updated_at": timestamp(one["updated_at"]),
             }
-            for project, one in image["members"].items() if image["visibility"] == "shared"
-        ]  # fmt: skip
+            for project, one in image["members"].items()
+            if image["visibility"] == "shared"
+        ]
         image = self._config.certificate_ids.shown(image)
         here = self._reader.in_this_zone(image)
         urls = [self._own.url(at["store"], at["key"]) or "" for at in here if namesake(at["key"]) == uuid]
         return known | {
-            "image": present(image, zone) | {"owner": outward(image["owner"])}, "members": members, "is_deleted": False,
-            "is_home": image["home_zone"] == zone, "is_of_zone": image["home_zone"] == zone or bool(here),
+            "image": present(image, zone) | {"owner": outward(image["owner"])},
+            "members": members,
+            "is_deleted": False,
+            "is_home": image["home_zone"] == zone,
+            "is_of_zone": image["home_zone"] == zone or bool(here),
             "imported": image.get("imported", {}).get(zone),
             "owns_adopted": any(not keys.is_borrowed(at["key"]) for at in self._adopted(image)),
             "rbd_url": next((url for url in urls if url.startswith("rbd://")), None),
             "data_problems": [problem for at in here if (problem := await self._problem(at))],
-        }  # fmt: skip
+        }
 
     async def _problem(self, at: Location) -> str | None:
         if owners.is_damaged(self._store.read(), at["key"]):

@@ -86,7 +86,13 @@ class IncompleteHandlers:
 def _row(image: Image, why: str) -> dict[str, Any]:
     properties = image["properties"]
     return {
-        "image": image["uuid"], "name": image["name"], "owner": image["owner"], "size": image["size"],
-        "created_us": image["created_at"], "zone": image["home_zone"], "type": properties.get("image_type"),
-        "server": properties.get("instance_uuid"), "why": why,
-    }  # fmt: skip
+        "image": image["uuid"],
+        "name": image["name"],
+        "owner": image["owner"],
+        "size": image["size"],
+        "created_us": image["created_at"],
+        "zone": image["home_zone"],
+        "type": properties.get("image_type"),
+        "server": properties.get("instance_uuid"),
+        "why": why,
+    }

@@ -29,9 +29,13 @@ class ParkedWrites:
     """`confirmed` waits until the catalogue has everything that the registry has now."""
 
     def __init__(
-        self, images: Images, retries: Retries, activity: Activity, garbage: Garbage,
+        self,
+        images: Images,
+        retries: Retries,
+        activity: Activity,
+        garbage: Garbage,
         confirmed: Callable[[], Awaitable[None]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._store = images.store
         self._queue = images.queue
         self._catalogue = images.catalogue

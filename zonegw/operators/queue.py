@@ -48,22 +48,34 @@ class QueueHandlers:
     async def stats(self, request: web.Request) -> web.Response:
         read = self._store.read()
         session, oldest = self._queue.session(read), self._queue.oldest_us(read)
-        return json_response({
-            "depth": self._queue.depth(read), "depth_max": self._queue.depth_max,
-            "oldest_s": None if oldest is None else max(0.0, time.time() - oldest / 1e6),
-            "highest_position": self._queue.highest_position(read), "parked": self._queue.parked_count(read),
-            "retained": read.count("retained"), "session": None if session is None else session.uuid,
-            "sent": 0 if session is None else session.highest_sequence - session.acked_sequence,
-            "acked_sequence": 0 if session is None else session.acked_sequence,
-            "retrying": self._retries.under_way(),
-        })  # fmt: skip
+        return json_response(
+            {
+                "depth": self._queue.depth(read),
+                "depth_max": self._queue.depth_max,
+                "oldest_s": None if oldest is None else max(0.0, time.time() - oldest / 1e6),
+                "highest_position": self._queue.highest_position(read),
+                "parked": self._queue.parked_count(read),
+                "retained": read.count("retained"),
+                "session": None if session is None else session.uuid,
+                "sent": 0 if session is None else session.highest_sequence - session.acked_sequence,
+                "acked_sequence": 0 if session is None else session.acked_sequence,
+                "retrying": self._retries.under_way(),
+            }
+        )
 
     async def ids(self, request: web.Request) -> web.Response:
         read = self._store.read()
         runway = self._ids.runway(read)
-        return json_response({
-            "numbers": runway.numbers, "rate_per_s": runway.rate_per_s, "runway_s": runway.seconds,
-            "target": self._ids.target(), "low": self._ids.low(read), "highest": self._ids.highest(read),
-            "blocks": self._ids.blocks(read), "renumbered_images": read.count("renumbered"),
-            "renumbered": self._retries.renumbered(read, RENUMBERED_SHOWN),
-        })  # fmt: skip
+        return json_response(
+            {
+                "numbers": runway.numbers,
+                "rate_per_s": runway.rate_per_s,
+                "runway_s": runway.seconds,
+                "target": self._ids.target(),
+                "low": self._ids.low(read),
+                "highest": self._ids.highest(read),
+                "blocks": self._ids.blocks(read),
+                "renumbered_images": read.count("renumbered"),
+                "renumbered": self._retries.renumbered(read, RENUMBERED_SHOWN),
+            }
+        )

@@ -24,9 +24,17 @@ from zonegw.records import Image, Location, PendingWriteRow
 _BY_IMAGE = ("catalogue", "overlay", "parked_images")
 _UUID_BYTES = 16
 _SETTABLE = (
-    "name", "owner", "visibility", "disk_format", "container_format", "min_disk", "min_ram", "protected", "os_hidden",
+    "name",
+    "owner",
+    "visibility",
+    "disk_format",
+    "container_format",
+    "min_disk",
+    "min_ram",
+    "protected",
+    "os_hidden",
     "tags",
-)  # fmt: skip
+)
 _RESERVED_PREFIX = "os_glance"
 
 
@@ -79,11 +87,14 @@ class SalvageHandlers:
         copies = {at["key"]: at for at in named if self._is_here(read, uuid, at)}
         ending = {self._own.zone, *zone_end.retired_zones(read)}
         return {
-            "uuid": uuid, "image": image, "create": None if image is None else _create_request(image),
-            "pending": pending, "parked": parked,
+            "uuid": uuid,
+            "image": image,
+            "create": None if image is None else _create_request(image),
+            "pending": pending,
+            "parked": parked,
             "copies": list(copies.values()),
             "alone": not any(at["zone"] not in ending and at["status"] == "active" for at in locations),
-        }  # fmt: skip
+        }
 
     def _is_here(self, read: Txn, uuid: str, location: Location) -> bool:
         key = location["key"]

@@ -13,12 +13,19 @@ KEY_MAX_BYTES = 170
 UploadRow = TypedDict(
     "UploadRow",
     {
-        "uuid": str, "store": NotRequired[str], "zone": NotRequired[str], "from": NotRequired[str],
-        "since_us": NotRequired[int], "holder": NotRequired[str], "project": NotRequired[str | None],
-        "is_staged": NotRequired[bool], "is_copy": NotRequired[bool], "is_prefetched": NotRequired[bool],
+        "uuid": str,
+        "store": NotRequired[str],
+        "zone": NotRequired[str],
+        "from": NotRequired[str],
+        "since_us": NotRequired[int],
+        "holder": NotRequired[str],
+        "project": NotRequired[str | None],
+        "is_staged": NotRequired[bool],
+        "is_copy": NotRequired[bool],
+        "is_prefetched": NotRequired[bool],
         "epoch": NotRequired[int],
     },
-)  # fmt: skip
+)
 """Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone.
 `holder` is the process that writes them, `project` the owner of their image, `epoch` that of the catalogue."""
 
@@ -76,9 +83,18 @@ class StagedRow(StoredLocation):
 
 
 Standing = Literal[
-    "undecided", "successor_missing", "spare",
-    "unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted",
-]  # fmt: skip
+    "undecided",
+    "successor_missing",
+    "spare",
+    "unknown",
+    "live",
+    "last",
+    "unrecorded",
+    "superseded",
+    "given_up",
+    "unneeded",
+    "deleted",
+]
 """What is known of a copy. `undecided`: the registry has not been asked. `successor_missing`: the registry counts on a
 newer copy that the store lacks. `spare`: it was prefetched, and a permanent copy exists.
 The others are the registry's (`raftreg.state.schema.Standing`)."""

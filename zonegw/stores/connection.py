@@ -86,17 +86,26 @@ class Connection(ABC):
 
     @asynccontextmanager
     async def ask(
-        self, method: str, path: str, *, headers: Mapping[str, str] | None = None,
-        params: Mapping[str, str] | None = None, body: Body | None = None, data: bytes | None = None,
-        also: tuple[int, ...] = (), attempts: int | None = None,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
+        self,
+        method: str,
+        path: str,
+        *,
+        headers: Mapping[str, str] | None = None,
+        params: Mapping[str, str] | None = None,
+        body: Body | None = None,
+        data: bytes | None = None,
+        also: tuple[int, ...] = (),
+        attempts: int | None = None,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The response to a request for `path` below the account or bucket, if it is a success or in `also`."""
         request = Request(method, path, headers, params, body, data, also)
         try:
             answer = await self._retries.run(
-                partial(self._attempt, request), is_write=request.is_write, attempts=attempts,
+                partial(self._attempt, request),
+                is_write=request.is_write,
+                attempts=attempts,
                 is_repeatable=request.is_repeatable,
-            )  # fmt: skip
+            )
             async with answer:
                 with self.translated():
                     yield answer
@@ -221,9 +230,11 @@ class Connection(ABC):
     def _timeout(self, read_s: float) -> aiohttp.ClientTimeout:
         limits = self._limits  # `connect` includes the answer of a proxy
         return aiohttp.ClientTimeout(
-            total=None, connect=limits.store_connect_max_s + limits.store_idle_max_s,
-            sock_connect=limits.store_connect_max_s, sock_read=read_s,
-        )  # fmt: skip
+            total=None,
+            connect=limits.store_connect_max_s + limits.store_idle_max_s,
+            sock_connect=limits.store_connect_max_s,
+            sock_read=read_s,
+        )
 
     async def close(self) -> None:
         if self._session is not None:

@@ -80,10 +80,17 @@ class FilesystemStore:
     kind = "file"
 
     def __init__(
-        self, directory: Path, *, max_bytes: int, disk_reserve_bytes: int, chunk_bytes: int,
-        name: str = DEFAULT_STORE, limits: Limits | None = None, is_shared: bool = False,
+        self,
+        directory: Path,
+        *,
+        max_bytes: int,
+        disk_reserve_bytes: int,
+        chunk_bytes: int,
+        name: str = DEFAULT_STORE,
+        limits: Limits | None = None,
+        is_shared: bool = False,
         more_directories: Sequence[Path] = (),
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.name = name
         self.is_shared = is_shared
         self.directory = directory

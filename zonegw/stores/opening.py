@@ -15,10 +15,15 @@ def opened(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
     """
     if isinstance(config, FilesystemConfig):
         return FilesystemStore(
-            config.directory, max_bytes=config.max_bytes or limits.data_store_max_bytes,
-            disk_reserve_bytes=limits.disk_reserve_bytes, chunk_bytes=limits.data_chunk_bytes,
-            name=config.name, limits=limits, is_shared=config.shared, more_directories=config.more_directories,
-        )  # fmt: skip
+            config.directory,
+            max_bytes=config.max_bytes or limits.data_store_max_bytes,
+            disk_reserve_bytes=limits.disk_reserve_bytes,
+            chunk_bytes=limits.data_chunk_bytes,
+            name=config.name,
+            limits=limits,
+            is_shared=config.shared,
+            more_directories=config.more_directories,
+        )
     if isinstance(config, SwiftConfig):
         return SwiftStore(config, limits)
     if isinstance(config, S3Config):

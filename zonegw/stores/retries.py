@@ -39,16 +39,22 @@ class Retries:
     """The retries of one store. Only writes wait for a store that doesn't answer, and only if it has worked lately."""
 
     def __init__(
-        self, limits: Limits, clock: Callable[[], float] = time.monotonic,
+        self,
+        limits: Limits,
+        clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._limits, self._clock, self._sleep = limits, clock, sleep
         self._is_down = True
 
     async def run(
-        self, attempt: Callable[[], Awaitable[T]], *, is_write: bool, attempts: int | None = None,
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        *,
+        is_write: bool,
+        attempts: int | None = None,
         is_repeatable: Callable[[], bool] = lambda: True,
-    ) -> T:  # fmt: skip
+    ) -> T:
         """The result of `attempt`, which is repeated while it raises Temporary. Raises its last error."""
         first_s, left = self._limits.store_retry_delay_s, attempts or self._limits.store_attempts_max
         delays, deadline, unanswered = Backoff(first_s, first_s * _DELAY_GROWTH_MAX), float("inf"), 0

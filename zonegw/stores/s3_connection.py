@@ -99,9 +99,15 @@ def _permission(method: str, query: Mapping[str, str]) -> str:
 
 
 def signed(
-    method: str, host: str, path: str, query: str, config: S3Config, now: datetime, sha256: str = NOTHING,
+    method: str,
+    host: str,
+    path: str,
+    query: str,
+    config: S3Config,
+    now: datetime,
+    sha256: str = NOTHING,
     headers: Mapping[str, str] | None = None,
-) -> dict[str, str]:  # fmt: skip
+) -> dict[str, str]:
     """The headers of a request whose body has this digest, with botocore's signature of all of them.
 
     Amazon S3 and Ceph refuse a request whose `Content-MD5` or `Content-Type` is not signed.

@@ -152,9 +152,16 @@ class SwiftStore:
             raise DataUnavailable(f"store {self.name} can't join segments", cause="add `slo` to Swift's pipeline")
 
     async def _create(
-        self, container: str, name: str, headers: dict[str, str], body: Body | None = None, *,
-        also: tuple[int, ...] = (), attempts: int | None = None, **more: Any,
-    ) -> str | None:  # fmt: skip
+        self,
+        container: str,
+        name: str,
+        headers: dict[str, str],
+        body: Body | None = None,
+        *,
+        also: tuple[int, ...] = (),
+        attempts: int | None = None,
+        **more: Any,
+    ) -> str | None:
         """Write an object; returns its ETag, or None for a status in `also`. The container is made only if it is
         missing: a user who has it by an ACL may not do that."""
         put = partial(self._swift.ask, "PUT", attempts=attempts)

@@ -144,9 +144,12 @@ class Batches:
                 base = self._catalogue.base_for(txn, write.uuid, 1, overlay.written(command))
                 return command | {"base_version": base}
             base = self._catalogue.base_for(
-                txn, write.uuid, command["base_version"], overlay.written(command),
+                txn,
+                write.uuid,
+                command["base_version"],
+                overlay.written(command),
                 older_than_revision=session.epoch_revision if older else None,
-            )  # fmt: skip
+            )
             command["base_version"] = max(1, base)
         return command
 

@@ -8,9 +8,20 @@ from zonegw.database import replicas
 from zonegw.records import Attributes, CopyRef, CopyStanding, Image
 
 _OF_RECORD = (
-    *Attributes.__annotations__, "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
-    "created_at", "updated_at", "tags", "properties", "members", "locations",
-)  # fmt: skip
+    *Attributes.__annotations__,
+    "status",
+    "size",
+    "virtual_size",
+    "checksum",
+    "os_hash_algo",
+    "os_hash_value",
+    "created_at",
+    "updated_at",
+    "tags",
+    "properties",
+    "members",
+    "locations",
+)
 
 
 def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:

@@ -448,9 +448,12 @@ class Drainer:
             return None
         if (ours := self._very_image(txn, write, error)) is not None:
             ok: Applied = {
-                "number": ours["number"], "uuid": ours["uuid"], "revision": ours["revision"], "version": 1,
+                "number": ours["number"],
+                "uuid": ours["uuid"],
+                "revision": ours["revision"],
+                "version": 1,
                 "image": ours,
-            }  # fmt: skip
+            }
             self._acked(txn, session, [(write, ok)])
             return None
         number = error.get("number")

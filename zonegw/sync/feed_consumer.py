@@ -54,9 +54,19 @@ class FeedConsumer:
     """Bootstraps the catalogue, follows the changefeed, and resyncs if it can't continue."""
 
     def __init__(
-        self, db: Database, source: Uplink, session: Session, data: DataLifecycle, zones: Zones, tenants: TenantSet,
-        intake: Intake, history: History, own: OwnChanges, pauses: Pauses, learning: Learning,
-    ) -> None:  # fmt: skip
+        self,
+        db: Database,
+        source: Uplink,
+        session: Session,
+        data: DataLifecycle,
+        zones: Zones,
+        tenants: TenantSet,
+        intake: Intake,
+        history: History,
+        own: OwnChanges,
+        pauses: Pauses,
+        learning: Learning,
+    ) -> None:
         self._store, self._catalogue, self._limits, self._state = (
             db.store,
             db.catalogue,

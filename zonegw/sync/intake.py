@@ -136,10 +136,16 @@ class Intake:
             self._do(lambda txn: self.quarantine.resolve(txn, REGISTRY, key))
             return
         change: ImageChange = {
-            "type": "change", "kind": "image", "position": position, "uuid": uuid_text(key), "image": image,
-            "number": _field(image, "number"), "version": _field(image, "version"),
-            "revision": _field(image, "revision"), "changed": ["locations"],
-        }  # fmt: skip
+            "type": "change",
+            "kind": "image",
+            "position": position,
+            "uuid": uuid_text(key),
+            "image": image,
+            "number": _field(image, "number"),
+            "version": _field(image, "version"),
+            "revision": _field(image, "revision"),
+            "changed": ["locations"],
+        }
         self.change(change, lambda txn: None)
 
     def retry(self) -> int:

@@ -98,9 +98,11 @@ class OwnChanges:
     # For the feed consumer.
 
     async def follow(
-        self, messages: AsyncGenerator[FeedMessage, None],
-        reopen: Callable[[Position, bool], AsyncGenerator[FeedMessage, None]], advance: Advance,
-    ) -> AsyncGenerator[FeedMessage, None]:  # fmt: skip
+        self,
+        messages: AsyncGenerator[FeedMessage, None],
+        reopen: Callable[[Position, bool], AsyncGenerator[FeedMessage, None]],
+        advance: Advance,
+    ) -> AsyncGenerator[FeedMessage, None]:
         """The `messages` of a brief feed; own changes are applied when their mark is yielded. `reopen(position, brief)`
         gives the same feed from another position. Close this before a bootstrap."""
         clock = asyncio.get_running_loop().time
@@ -165,9 +167,15 @@ def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Pos
     if number is None or version is None:
         return None
     change: ImageChange = {
-        "type": "change", "kind": "image", "position": position, "number": number, "uuid": write.uuid,
-        "version": version, "revision": position[1], "changed": ["locations"] if op == "update_image" else [],
-    }  # fmt: skip
+        "type": "change",
+        "kind": "image",
+        "position": position,
+        "number": number,
+        "uuid": write.uuid,
+        "version": version,
+        "revision": position[1],
+        "changed": ["locations"] if op == "update_image" else [],
+    }
     if op == "delete_image":
         change["deleted"], change["actor"] = True, write.command["actor"]
     elif image is not None and image["revision"] == position[1]:

@@ -283,9 +283,11 @@ class Retries:
     def _renumbered(self, txn: Txn, number: int, row: dict[str, Any]) -> Renumbered:
         image = self.catalogue.get(txn, str(UUID(row["uuid"])))
         return {
-            "was": number, "number": None if image is None else image["number"], "uuid": row["uuid"],
+            "was": number,
+            "number": None if image is None else image["number"],
+            "uuid": row["uuid"],
             "at_us": row["at_us"],
-        }  # fmt: skip
+        }
 
 
 def _wins_always(command: Command) -> bool:

@@ -74,10 +74,16 @@ class Rewind:
         last, follows = answer["last_sequence"], answer["follows"]
         unfinished: RewindState | None = txn.row("meta", _STATE)
         state: RewindState = {
-            "epoch": answer["epoch"], "session": session.uuid, "ordinal": session.ordinal, "last": last,
-            "last_hash": answer["last_hash"], "follows": follows, "known_from": self._known_from(txn, session, follows),
-            "writes": unfinished["writes"] if unfinished else 0, "missing": 0,
-        }  # fmt: skip
+            "epoch": answer["epoch"],
+            "session": session.uuid,
+            "ordinal": session.ordinal,
+            "last": last,
+            "last_hash": answer["last_hash"],
+            "follows": follows,
+            "known_from": self._known_from(txn, session, follows),
+            "writes": unfinished["writes"] if unfinished else 0,
+            "missing": 0,
+        }
         state["missing"] = self._missing(txn, state)
         newest = next(txn.scan("retained", reverse=True), None)
         if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(txn, *newest))):
@@ -166,17 +172,21 @@ class Rewind:
             return
         state["missing"] += quarantine.count_of(txn, "retained")
         reoffer: Reoffer = {
-            "epoch": state["epoch"], "session": state["session"], "writes": state["writes"],
-            "missing": state["missing"], "at_us": time.time_ns() // 1000,
-        }  # fmt: skip
+            "epoch": state["epoch"],
+            "session": state["session"],
+            "writes": state["writes"],
+            "missing": state["missing"],
+            "at_us": time.time_ns() // 1000,
+        }
         listed = [*self.reoffers(txn), reoffer]
         txn.put_row("meta", _REOFFERS, listed[-REOFFERS_MAX:])
         logger.warning("epoch %(epoch)d lacks %(writes)d drained writes: they are sent again", state)
         if state["missing"]:
             logger.error(
                 "epoch %(epoch)d lacks up to %(missing)d more operations, which are no longer retained "
-                "(limits.queue_retain_h) or in quarantine: compare the registry's images with this zone's data", state,
-            )  # fmt: skip
+                "(limits.queue_retain_h) or in quarantine: compare the registry's images with this zone's data",
+                state,
+            )
 
     @staticmethod
     def reoffers(txn: Txn) -> list[Reoffer]:

@@ -102,12 +102,19 @@ class Sessions:
         self._history.check_cluster()
         self._history.check_leader(seen, position)
         await self._history.settle()
-        answer = await self._handshake({
-            "gateway": self._config.gateway, "zone": self._config.zone, "session": session.uuid,
-            "highest_sequence": session.highest_sequence, "acked_sequence": session.acked_sequence,
-            "acked_hash": session.acked_hash, "epoch": session.epoch, "epoch_began": session.epoch_began,
-            "highest_number": self._ids.highest(self._store.read()),
-        })  # fmt: skip
+        answer = await self._handshake(
+            {
+                "gateway": self._config.gateway,
+                "zone": self._config.zone,
+                "session": session.uuid,
+                "highest_sequence": session.highest_sequence,
+                "acked_sequence": session.acked_sequence,
+                "acked_hash": session.acked_hash,
+                "epoch": session.epoch,
+                "epoch_began": session.epoch_began,
+                "highest_number": self._ids.highest(self._store.read()),
+            }
+        )
         last: int = answer["last_sequence"]
         is_new_epoch = session.epoch not in (0, answer["epoch"])
         lost = answer["diverged"] or last > session.highest_sequence
@@ -190,10 +197,16 @@ class Sessions:
             lost_ids, pending = self._ids.seal(txn, reason), self._queue.depth(txn)
             self.parking.lose(txn, {"code": "session_lost", "message": reason, "session": session.uuid})
             losses: list[SessionLoss] = txn.row("meta", b"losses") or []
-            losses.append({
-                "session": session.uuid, "ordinal": session.ordinal, "reason": reason, "at_us": time.time_ns() // 1000,
-                "parked": pending, "ids_given_up": lost_ids,
-            })  # fmt: skip
+            losses.append(
+                {
+                    "session": session.uuid,
+                    "ordinal": session.ordinal,
+                    "reason": reason,
+                    "at_us": time.time_ns() // 1000,
+                    "parked": pending,
+                    "ids_given_up": lost_ids,
+                }
+            )
             txn.put_row("meta", b"losses", losses[-LOSSES_MAX:])
             new = Session(str(self._new_uuid()), session.ordinal + 1)
             new.epoch, new.epoch_revision, new.epoch_began = session.epoch, session.epoch_revision, session.epoch_began
@@ -204,8 +217,9 @@ class Sessions:
         if reason.startswith("session_fenced"):
             logger.warning(
                 "unless an operator has fenced this gateway, another one runs as %s: give each its own name, or make "
-                "them a group", self._config.gateway,
-            )  # fmt: skip
+                "them a group",
+                self._config.gateway,
+            )
 
 
 async def refusing_fence(call: Awaitable[Any]) -> Any:

@@ -36,9 +36,15 @@ class Sync(Subsystem):
     OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s", *LINK_FIGURES)
 
     def __init__(
-        self, db: Database, blobs: Blobs, uplink: Uplink, data: DataLifecycle, holder: Holder | None,
-        metrics: GatewayMetrics, new_uuid: Callable[[], UUID],
-    ) -> None:  # fmt: skip
+        self,
+        db: Database,
+        blobs: Blobs,
+        uplink: Uplink,
+        data: DataLifecycle,
+        holder: Holder | None,
+        metrics: GatewayMetrics,
+        new_uuid: Callable[[], UUID],
+    ) -> None:
         config, store, catalogue, queue, limits = db.config, db.store, db.catalogue, db.queue, db.config.limits
         self._db, self.uplink, self._holder = db, uplink, holder
         self.zones = Zones(store, uplink, limits, config.gateway)
@@ -70,9 +76,12 @@ class Sync(Subsystem):
                 {"revocation list": self.revocations.run if db.store.is_writable else self.revocations.follow}
             )
         writers: Tasks = {
-            "feed": self.feed.run, "feature level": self.level.run, "drainer": self.drainer.run,
-            "zones": partial(self.zones.run, lambda: db.feed_state.is_current), "retries": self.retries.run,
-        }  # fmt: skip
+            "feed": self.feed.run,
+            "feature level": self.level.run,
+            "drainer": self.drainer.run,
+            "zones": partial(self.zones.run, lambda: db.feed_state.is_current),
+            "retries": self.retries.run,
+        }
         return tasks | db.at_leader(writers)
 
     def document(self) -> dict[str, Any]:

@@ -84,11 +84,17 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
     # Without TLS, which is possible on loopback only, the registry takes the names from headers.
     names = {wire.HEADER_ZONE: config.zone, wire.HEADER_GATEWAY: config.gateway}
     return Client(
-        config.endpoints, ssl=context, headers=None if tls else names, deadline_s=limits.uplink_deadline_s,
-        attempt_s=limits.uplink_attempt_s, connect_s=limits.uplink_connect_s,
-        learnt=config.data_dir / "registry-endpoints.json", spares_leader=True, adaptive=True,
+        config.endpoints,
+        ssl=context,
+        headers=None if tls else names,
+        deadline_s=limits.uplink_deadline_s,
+        attempt_s=limits.uplink_attempt_s,
+        connect_s=limits.uplink_connect_s,
+        learnt=config.data_dir / "registry-endpoints.json",
+        spares_leader=True,
+        adaptive=True,
         any_cluster=True,  # `History` checks that, and remembers it across restarts
-    )  # fmt: skip
+    )
 
 
 async def renewed_certificate(config: Config, holder: Holder) -> bytes:

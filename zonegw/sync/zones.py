@@ -124,8 +124,9 @@ class Zones:
             logger.warning(
                 "zone %s has had other gateways: %s. If one still runs, no balancer may spread clients over it and "
                 "this one, since they share neither queue nor data; `zonegw group init` makes a group that does",
-                zone, ", ".join(rivals),
-            )  # fmt: skip
+                zone,
+                ", ".join(rivals),
+            )
 
     def take(self, txn: Txn, zone: Any) -> None:
         """Store a zone of the changefeed, in the transaction of its position."""

@@ -12,16 +12,34 @@ Document = dict[str, Any]
 WITH_DATA = ("active", "deactivated")
 TIMES = ("created_at", "updated_at")
 SETTABLE = (
-    "name", "owner", "visibility", "disk_format", "container_format", "min_disk", "min_ram", "protected", "os_hidden",
-)  # fmt: skip
+    "name",
+    "owner",
+    "visibility",
+    "disk_format",
+    "container_format",
+    "min_disk",
+    "min_ram",
+    "protected",
+    "os_hidden",
+)
 UNDER_WAY = ("saving", "uploading", "importing")
 HASHES = ("checksum", "os_hash_value")
 OF_DATA = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 # Keys that describe the service, its stores or its running imports, and not the image.
 _OF_SERVICE = {
-    "self", "file", "schema", "stores", "locations", "direct_url", "os_glance_import_task", "os_glance_stage_host",
-    "os_glance_v1_id", "os_glance_home_zone", "os_glance_parked", "os_glance_listed_in",
-}  # fmt: skip
+    "self",
+    "file",
+    "schema",
+    "stores",
+    "locations",
+    "direct_url",
+    "os_glance_import_task",
+    "os_glance_stage_host",
+    "os_glance_v1_id",
+    "os_glance_home_zone",
+    "os_glance_parked",
+    "os_glance_listed_in",
+}
 _NO_PROPERTIES = _OF_SERVICE | {"id", "status", "tags", *TIMES, *SETTABLE, *OF_DATA}
 # Imported, but not compared: a copy between stores changes them here.
 _OF_LAST_IMPORT = ("os_glance_importing_to_stores", "os_glance_failed_import")
@@ -43,10 +61,13 @@ def _attributes(image: Document) -> Document:
 def record_of(image: Document, members: list[Document]) -> Document:
     """The registry's record, without locations."""
     return {
-        "uuid": image["id"], **_attributes(image), **_times(image), "tags": sorted(image["tags"]),
+        "uuid": image["id"],
+        **_attributes(image),
+        **_times(image),
+        "tags": sorted(image["tags"]),
         "properties": properties_of(image),
         "members": {one["member_id"]: {"status": one["status"], **_times(one)} for one in members},
-    }  # fmt: skip
+    }
 
 
 def unhashed(image: Document) -> Document:

@@ -35,8 +35,10 @@ _SAMPLES: list[dict[str, str]] = [
     visibility | hidden for hidden in ({}, {"os_hidden": "true"}) for visibility in ({}, {"visibility": "community"})
 ]
 _REPEATED: dict[str, Any] = {
-    "connect_retries": 3, "status_code_retries": 3, "retriable_status_codes": [429, 502, 503, 504],
-}  # fmt: skip
+    "connect_retries": 3,
+    "status_code_retries": 3,
+    "retriable_status_codes": [429, 502, 503, 504],
+}
 
 
 class GlanceError(RuntimeError):

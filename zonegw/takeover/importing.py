@@ -29,9 +29,16 @@ class Import:
     beginning, and all of them. `replace` and `accept_data` are those of the offers."""
 
     def __init__(
-        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str], *, dry_run: bool,
-        replace: bool = False, accept_data: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        glance: Glance,
+        gateway: Gateway,
+        report: Report,
+        only: Collection[str],
+        *,
+        dry_run: bool,
+        replace: bool = False,
+        accept_data: bool = False,
+    ) -> None:
         self._glance, self._gateway, self._report, self._dry_run = glance, gateway, report, dry_run
         self._replace, self._accept_data = replace, accept_data
         self._survey = Survey(glance, gateway, report, only)
@@ -74,10 +81,12 @@ class Import:
         """Glance shows an empty list of locations also where its policy hides them."""
         stores = [self._stores.get(name) for name in image.get("stores", "").split(",")]
         return {
-            "record": record_of(image, members), "urls": _urls(image.get("locations") or None),
+            "record": record_of(image, members),
+            "urls": _urls(image.get("locations") or None),
             "stores": stores if all(stores) and len(set(stores)) == len(stores) else [],
-            "replace": self._replace, "accept_data": self._accept_data,
-        }  # fmt: skip
+            "replace": self._replace,
+            "accept_data": self._accept_data,
+        }
 
     def _with_urls(self, offer: Document) -> Document | None:
         """`direct_url` alone may be one of several."""

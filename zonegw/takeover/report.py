@@ -80,6 +80,8 @@ class Report:
     def document(self) -> dict[str, Any]:
         lists = {"problems": self.problems, "notes": self.notes}
         return {
-            "images": self.images, "bytes": self.bytes, "namespaces": self.namespaces,
+            "images": self.images,
+            "bytes": self.bytes,
+            "namespaces": self.namespaces,
             **{name: [{"id": of, "reason": why} for of, why in sorted(found)] for name, found in lists.items()},
-        }  # fmt: skip
+        }

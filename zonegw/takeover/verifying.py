@@ -33,9 +33,15 @@ class Verification:
     `is_last`: no pass follows, so an upload to Glance will never arrive."""
 
     def __init__(
-        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str] = (), *, with_data: bool = False,
+        self,
+        glance: Glance,
+        gateway: Gateway,
+        report: Report,
+        only: Collection[str] = (),
+        *,
+        with_data: bool = False,
         is_last: bool = False,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._glance, self._gateway, self._report, self._only = glance, gateway, report, only
         self._with_data, self._is_last = with_data, is_last
         self._survey = Survey(glance, gateway, report, only)

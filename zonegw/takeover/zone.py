@@ -122,9 +122,15 @@ class Zone:
     """Each method can be repeated. All raise RegistryAway, RegistryRefused, and DataUnavailable if a store is down."""
 
     def __init__(
-        self, config: Config, store: Store, catalogue: Catalogue, own: OwnStores, garbage: Garbage, uplink: Uplink,
+        self,
+        config: Config,
+        store: Store,
+        catalogue: Catalogue,
+        own: OwnStores,
+        garbage: Garbage,
+        uplink: Uplink,
         places: Places,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._places = places
         self._zone, self._projects = config.zone, config.projects
         self._certificate_ids = config.certificate_ids

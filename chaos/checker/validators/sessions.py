@@ -82,14 +82,18 @@ def _check_found(check: Check, history: ImageHistory, read: Operation) -> None:
     maybe_deleted = any(not read.precedes(delete) for delete in history.possible("delete"))
     if created and not deleted and not maybe_deleted:
         check.verify(
-            found, f"image {history.uuid} was created through {gateway}, but {gateway} does not show it",
-            created[-1].number, read.number,
-        )  # fmt: skip
+            found,
+            f"image {history.uuid} was created through {gateway}, but {gateway} does not show it",
+            created[-1].number,
+            read.number,
+        )
     if deleted:
         check.verify(
-            not found, f"image {history.uuid} was deleted through {gateway}, but {gateway} still shows it",
-            deleted[-1].number, read.number,
-        )  # fmt: skip
+            not found,
+            f"image {history.uuid} was deleted through {gateway}, but {gateway} still shows it",
+            deleted[-1].number,
+            read.number,
+        )
 
 
 def _check_attributes(check: Check, history: ImageHistory, read: Operation) -> None:

@@ -180,7 +180,19 @@ def recover(schedule: GroupSchedule) -> bool:
 FAULTS: dict[str, Fault] = {
     kind.__name__.replace("_", "-"): kind
     for kind in (
-        kill, power_cut, pause, failing_disk, flap, one_way, partition, isolation, zone_cut, late_requests, hand_over,
-        wiped_disk, replaced_peer, recover,
+        kill,
+        power_cut,
+        pause,
+        failing_disk,
+        flap,
+        one_way,
+        partition,
+        isolation,
+        zone_cut,
+        late_requests,
+        hand_over,
+        wiped_disk,
+        replaced_peer,
+        recover,
     )
-}  # fmt: skip
+}

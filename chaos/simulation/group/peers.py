@@ -56,9 +56,15 @@ if TYPE_CHECKING:
 
 # Few ticks between two elections: an idle tick costs as much as one that replicates a write.
 TIMING = GroupTiming(
-    raft_min_timeout_s=1.0, raft_max_timeout_s=2.0, heartbeat_s=0.33, leader_fallback_s=2.0, tick_s=0.33,
-    link_silence_s=2.5, link_ping_s=1.2, transfer_max_s=3.0,
-)  # fmt: skip
+    raft_min_timeout_s=1.0,
+    raft_max_timeout_s=2.0,
+    heartbeat_s=0.33,
+    leader_fallback_s=2.0,
+    tick_s=0.33,
+    link_silence_s=2.5,
+    link_ping_s=1.2,
+    transfer_max_s=3.0,
+)
 GATEWAY_LIMITS = replace(
     LIMITS, heartbeat_interval_s=2.0, retry_delay_max_s=1.0, retired_look_s=60, disk_ballast_bytes=4096
 )
@@ -94,9 +100,15 @@ def patches(world: World) -> Patches:
 def _shared_config() -> Config:
     """Made once, because it parses the policy."""
     return Config(
-        zone="zone", gateway="gateway", data_dir=Path(), listen=("127.0.0.1", 0), endpoints=("http://registry:1",),
-        auth=Auth(("none",)), limits=GATEWAY_LIMITS, inspection=InspectionRules(off=("raw",)),
-    )  # fmt: skip
+        zone="zone",
+        gateway="gateway",
+        data_dir=Path(),
+        listen=("127.0.0.1", 0),
+        endpoints=("http://registry:1",),
+        auth=Auth(("none",)),
+        limits=GATEWAY_LIMITS,
+        inspection=InspectionRules(off=("raw",)),
+    )
 
 
 class _CheckedReplica(Replica):
@@ -174,14 +186,27 @@ class GroupPeer(Caller):
         replica.on_removed(lambda: setattr(self, "_is_removed", True))
         if not self.is_witness:
             self._machine = Machine(
-                config, open_store(config, sync=False), now_us=self.now_us, clock=self.clock,
-                zone_rows=lambda: replica.rows, own_stores=uploads.NotedStores(config, self.written), name=self.name,
+                config,
+                open_store(config, sync=False),
+                now_us=self.now_us,
+                clock=self.clock,
+                zone_rows=lambda: replica.rows,
+                own_stores=uploads.NotedStores(config, self.written),
+                name=self.name,
                 ask=self._ask_leader,
-            )  # fmt: skip
+            )
             self.roles = Roles(
-                config, rules, replica, self._machine, new_uplink=self._new_uplink, tasks=_tasks_of,
-                fail=lambda error: self._fatal(repr(error)), now_us=self.now_us, clock=self.clock, new_uuid=new_uuid,
-            )  # fmt: skip
+                config,
+                rules,
+                replica,
+                self._machine,
+                new_uplink=self._new_uplink,
+                tasks=_tasks_of,
+                fail=lambda error: self._fatal(repr(error)),
+                now_us=self.now_us,
+                clock=self.clock,
+                new_uuid=new_uuid,
+            )
             self.roles.start()
         self.loop.create_task(replica.start())
 
@@ -242,10 +267,14 @@ class GroupPeer(Caller):
         replica = self.running
         identity, members = replica.store.identity, replica.raft.members.effect.members
         return msgspec.structs.replace(
-            replica.record, name=peer.name, raft={name: member.raft for name, member in members.items()},
-            incarnation=replica.changes.incarnation(peer.name), is_witness=peer.is_witness, epoch=identity.epoch,
+            replica.record,
+            name=peer.name,
+            raft={name: member.raft for name, member in members.items()},
+            incarnation=replica.changes.incarnation(peer.name),
+            is_witness=peer.is_witness,
+            epoch=identity.epoch,
             founders=list(identity.peers),
-        )  # fmt: skip
+        )
 
     def join(self, record: PeerRecord) -> None:
         """What `zonegw join` does with an invitation, on an empty disk."""

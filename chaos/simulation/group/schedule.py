@@ -87,9 +87,12 @@ class Mix:
         drawn += [kind for kind in drawn if kind in DEPOSING]
         drawn += ["recover"] * 2 if chance.random() < RECOVER_RATE else []
         limits = Limits(
-            map_size_bytes=1 << 28, db_soft_limit_bytes=GATEWAY_LIMITS.store_map_size_bytes, leader_wait_s=3.0,
-            log_keep_entries=chance.choice((1, 4, 20, 2000)), snapshot_chunk_bytes=chance.choice((2048, 1 << 18)),
-        )  # fmt: skip
+            map_size_bytes=1 << 28,
+            db_soft_limit_bytes=GATEWAY_LIMITS.store_map_size_bytes,
+            leader_wait_s=3.0,
+            log_keep_entries=chance.choice((1, 4, 20, 2000)),
+            snapshot_chunk_bytes=chance.choice((2048, 1 << 18)),
+        )
         names, grows = chance.choice(GROUPS), chance.random() < GROWING_RATE
         return cls(names, grows, tuple(kinds or drawn), limits, has_small_parts=chance.random() < 0.3)
 

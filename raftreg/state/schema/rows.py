@@ -204,9 +204,18 @@ class DeletedImage(TypedDict):
 
 
 ActKind = Literal[
-    "created", "uploaded", "visibility", "owner", "shared", "unshared", "member", "deactivated", "reactivated",
-    "changed", "deleted",
-]  # fmt: skip
+    "created",
+    "uploaded",
+    "visibility",
+    "owner",
+    "shared",
+    "unshared",
+    "member",
+    "deactivated",
+    "reactivated",
+    "changed",
+    "deleted",
+]
 
 
 class Act(TypedDict):

@@ -8,9 +8,19 @@ from raftreg.service.findings import Finding
 from raftreg.state.schema.rows import BackupOf, Location
 
 ServerState = Literal[
-    "safe", "behind", "no_rule", "volumes", "owner_unknown", "drill_failed", "unreadable", "zone_away", "zone_retired",
-    "no_backup", "backup_failed", "vtpm",
-]  # fmt: skip
+    "safe",
+    "behind",
+    "no_rule",
+    "volumes",
+    "owner_unknown",
+    "drill_failed",
+    "unreadable",
+    "zone_away",
+    "zone_retired",
+    "no_backup",
+    "backup_failed",
+    "vtpm",
+]
 ExemptState = Literal["deleted", "excluded"]
 """Such servers need no backup."""
 

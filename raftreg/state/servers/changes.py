@@ -268,8 +268,9 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
             raise Refused(
                 "forbidden",
                 f"a replication rule protects the copy in zone {at['zone']}; only `zonegw data remove` there ends that",
-                key=at["key"], zone=at["zone"],
-            )  # fmt: skip
+                key=at["key"],
+                zone=at["zone"],
+            )
 
 
 # -- commands -----------------------------------------------------------------------------------------------------

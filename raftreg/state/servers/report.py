@@ -203,16 +203,22 @@ class Report:
         (server, project), group, _, point = verdict[:4]
         newest = next((image for image in verdict.latest if not row.is_last(image)), verdict.newest)
         return {
-            "server": server, "name": self._name(row, verdict), "project": project, "zone": group.zone, "state": state,
-            "reason": reason, "newest": _backup(row, newest) if newest and row.backups else None,
+            "server": server,
+            "name": self._name(row, verdict),
+            "project": project,
+            "zone": group.zone,
+            "state": state,
+            "reason": reason,
+            "newest": _backup(row, newest) if newest and row.backups else None,
             "copy": _copy(row, verdict) if point else None,
             "age_s": self._age_s(verdict.taken_us) if point else None,
-            "disks": [image["uuid"] for image in point], "quiesced": _was_quiesced(point[0]) if point else None,
+            "disks": [image["uuid"] for image in point],
+            "quiesced": _was_quiesced(point[0]) if point else None,
             "notes": list(reasons.notes(self._view, verdict)),
             "restorable": self._is_restorable(group) and not is_left_out,
             "drill": None if row.drill is None else _drill(row.drill),
             "scrubs": self._scrubs(verdict) if self._level >= rows.VERIFIED_LEVEL else None,
-        }  # fmt: skip
+        }
 
     def _scrubs(self, verdict: Verdict) -> list[StoreScrub]:
         active = [at for image in verdict.point for at in image["locations"] if at["status"] == "active"]
@@ -233,16 +239,24 @@ class Report:
 
 def _no_servers() -> ZoneServers:
     return {
-        "servers": 0, "states": dict.fromkeys(STATES, 0), "without_copy": 0, "oldest_s": None,
-        "exempt": dict.fromkeys(EXEMPT, 0), "last_run_s": None,
-    }  # fmt: skip
+        "servers": 0,
+        "states": dict.fromkeys(STATES, 0),
+        "without_copy": 0,
+        "oldest_s": None,
+        "exempt": dict.fromkeys(EXEMPT, 0),
+        "last_run_s": None,
+    }
 
 
 def _backup(row: Row, image: Image) -> ServerBackup:
     return {
-        "uuid": image["uuid"], "name": image["name"], "created_at": image["created_at"],
-        "zones": holders(image), "deleted": row.is_last(image), "disk": image.get("backup_of", {}).get("disk", "1/1"),
-    }  # fmt: skip
+        "uuid": image["uuid"],
+        "name": image["name"],
+        "created_at": image["created_at"],
+        "zones": holders(image),
+        "deleted": row.is_last(image),
+        "disk": image.get("backup_of", {}).get("disk", "1/1"),
+    }
 
 
 def _copy(row: Row, verdict: Verdict) -> ServerBackup:
@@ -256,6 +270,9 @@ def _was_quiesced(root: Image) -> bool | None:
 
 def _drill(drill: rows.Drill) -> ServerDrill:
     return {
-        "passed": drill.failure is None, "failure": drill.failure, "time": drill.time_s * 1_000_000, "zone": drill.zone,
+        "passed": drill.failure is None,
+        "failure": drill.failure,
+        "time": drill.time_s * 1_000_000,
+        "zone": drill.zone,
         "backup": uuid_text(drill.backup),
-    }  # fmt: skip
+    }

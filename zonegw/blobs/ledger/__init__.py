@@ -14,9 +14,18 @@ from zonegw.database.running_clock import RunningClock
 from zonegw.database.subsystem import Database
 
 TABLES = (
-    "uploads", "staged", "deposits", "owners", "unseen", "graves", "graves_due", "garbage", "far_garbage",
-    "garbage_copies", "confirmations",
-)  # fmt: skip
+    "uploads",
+    "staged",
+    "deposits",
+    "owners",
+    "unseen",
+    "graves",
+    "graves_due",
+    "garbage",
+    "far_garbage",
+    "garbage_copies",
+    "confirmations",
+)
 
 
 class Ledger:

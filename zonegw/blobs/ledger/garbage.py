@@ -64,9 +64,14 @@ class Garbage:
                 self.add_far(txn, location["key"], location["zone"])
 
     def add(
-        self, txn: Txn, key: str, store: str, number: int | None = None, keys: list[str] | None = None,
+        self,
+        txn: Txn,
+        key: str,
+        store: str,
+        number: int | None = None,
+        keys: list[str] | None = None,
         placed_by: str | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """List data of this zone, which the zone `placed_by` had put here. `number` and all `keys` are those of the
         deleted image that they belonged to."""
         listed: GarbageRow | None = txn.row("garbage", key.encode())

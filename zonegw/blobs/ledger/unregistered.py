@@ -16,8 +16,15 @@ from zonegw.records import Image, Location, OverlayRow, TrashRow, UnseenRow
 
 WITH_DATA = ("active", "deactivated")
 _OF_DATA = (
-    "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "disk_format", "container_format",
-)  # fmt: skip
+    "status",
+    "size",
+    "virtual_size",
+    "checksum",
+    "os_hash_algo",
+    "os_hash_value",
+    "disk_format",
+    "container_format",
+)
 
 
 def row_of(txn: Txn, uuid: str) -> UnseenRow | None:

@@ -35,9 +35,16 @@ class Pull:
     """
 
     def __init__(
-        self, link: Link, sources: Sequence[Copy], size: int, is_urgent: Callable[[], bool], *,
-        journal: Journal | None = None, check_wanted: Callable[[], object] = lambda: None, has_begun: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        link: Link,
+        sources: Sequence[Copy],
+        size: int,
+        is_urgent: Callable[[], bool],
+        *,
+        journal: Journal | None = None,
+        check_wanted: Callable[[], object] = lambda: None,
+        has_begun: bool = False,
+    ) -> None:
         self._link, self._sources, self.size, self._journal = link, sources, size, journal
         self._is_urgent, self._check_wanted = is_urgent, check_wanted
         self._backoff = Backoff(link.limits.retry_delay_min_s, link.limits.retry_delay_max_s)

@@ -79,9 +79,11 @@ def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
         cache_s = max(1, min(cache_s, CACHE_MAX_S))
         carried.leave_out(middleware, "token_cache_time", f"the nearest possible value is {cache_s}")
     carried.set(
-        "auth.keystone", token_cache_max_s=cache_s, service_type=middleware.text("service_type"),
+        "auth.keystone",
+        token_cache_max_s=cache_s,
+        service_type=middleware.text("service_type"),
         service_token_roles=middleware.items("service_token_roles"),
-    )  # fmt: skip
+    )
     if middleware.flag("service_token_roles_required") is None:
         carried.to_do.append("check that the users of Nova and Cinder have `service`, or their service tokens fail")
 
@@ -112,9 +114,12 @@ def _account(middleware: Section, carried: Carried) -> bool:
         )
     carried.set("auth", methods=["tokens", "keystone"])
     carried.set(
-        "auth.keystone", url=v3(url), **login, **domains(account.text, account, carried),
+        "auth.keystone",
+        url=v3(url),
+        **login,
+        **domains(account.text, account, carried),
         ca_file=carried.copy("keystone-ca.pem", middleware, "cafile"),
-    )  # fmt: skip
+    )
     return True
 
 

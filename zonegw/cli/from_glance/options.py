@@ -19,10 +19,17 @@ from zonegw.cli.from_glance.files import Files, text_of
 _NOTIFICATIONS, _RABBIT = "oslo_messaging_notifications", "oslo_messaging_rabbit"
 # Deprecated names that some release of Glance reads. First those that hold in any section.
 _RENAMED = {
-    "auth_plugin": "auth_type", "user_name": "username", "user-name": "username", "tenant_name": "project_name",
-    "tenant-name": "project_name", "rabbit_use_ssl": "ssl", "rabbit_durable_queues": "amqp_durable_queues",
-    "kombu_ssl_ca_certs": "ssl_ca_file", "kombu_ssl_certfile": "ssl_cert_file", "kombu_ssl_keyfile": "ssl_key_file",
-}  # fmt: skip
+    "auth_plugin": "auth_type",
+    "user_name": "username",
+    "user-name": "username",
+    "tenant_name": "project_name",
+    "tenant-name": "project_name",
+    "rabbit_use_ssl": "ssl",
+    "rabbit_durable_queues": "amqp_durable_queues",
+    "kombu_ssl_ca_certs": "ssl_ca_file",
+    "kombu_ssl_certfile": "ssl_cert_file",
+    "kombu_ssl_keyfile": "ssl_key_file",
+}
 _MOVED_FROM_DEFAULT = {
     **{name: ("image_format", name) for name in ("disk_formats", "container_formats")},
     **{name: ("oslo_policy", name) for name in ("policy_file", "policy_dirs", "policy_default_rule")},

@@ -117,11 +117,13 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
         login = {"auth_url": v3(url), "user": user, "project": project, "interface": interface}
         login |= {"region": section.text("swift_store_region"), **domains(account.get, section, carried)}
     return {
-        "type": "swift", "container": section.text("swift_store_container") or "glance", **login,
+        "type": "swift",
+        "container": section.text("swift_store_container") or "glance",
+        **login,
         "password_file": carried.file(f"store-{name}-password", account["key"]),
         "url": section.text("swift_store_endpoint"),
         "ca_file": carried.copy(f"store-{name}-ca.pem", section, "swift_store_cacert"),
-    }  # fmt: skip
+    }
 
 
 def _s3(name: str, section: Section, carried: Carried) -> Entry:
@@ -132,12 +134,15 @@ def _s3(name: str, section: Section, carried: Carried) -> Entry:
     is_virtual = section.text("s3_store_bucket_url_format") == "virtual"
     at_amazon = re.match(r"s3[.-]([a-z]+(?:-[a-z]+)+-\d)\.amazonaws\.com", place)
     return {
-        "type": "s3", "endpoint": f"{scheme or 'http'}://{f'{bucket}.' if is_virtual else ''}{place}", "bucket": bucket,
-        "virtual_hosted": is_virtual or None, "access_key": access_key,
+        "type": "s3",
+        "endpoint": f"{scheme or 'http'}://{f'{bucket}.' if is_virtual else ''}{place}",
+        "bucket": bucket,
+        "virtual_hosted": is_virtual or None,
+        "access_key": access_key,
         "region": section.text("s3_store_region_name") or (at_amazon and at_amazon[1]),
         "secret_key_file": carried.file(f"store-{name}-secret", secret),
         "ca_file": carried.copy(f"store-{name}-ca.pem", section, "s3_store_cacert"),
-    }  # fmt: skip
+    }
 
 
 _KINDS: dict[str, Callable[[str, Section, Carried], Entry]] = {"file": _files, "rbd": _rbd, "swift": _swift, "s3": _s3}

@@ -60,14 +60,20 @@ def _api(options: Options, carried: Carried) -> None:
     elif main.text("cert_file"):
         carried.problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
     carried.set(
-        "images", public_url=main.text("public_endpoint"), show_locations=any(shown) or None, list_new="here",
-        v1=main.flag("enable_v1_api"), **tls,
-    )  # fmt: skip
+        "images",
+        public_url=main.text("public_endpoint"),
+        show_locations=any(shown) or None,
+        list_new="here",
+        v1=main.flag("enable_v1_api"),
+        **tls,
+    )
     carried.set(
-        "cors", allowed_origin=cors.items("allowed_origin", lambda origin: origin.rstrip("/")),
-        allow_credentials=cors.flag("allow_credentials"), max_age=cors.number("max_age"),
+        "cors",
+        allowed_origin=cors.items("allowed_origin", lambda origin: origin.rstrip("/")),
+        allow_credentials=cors.flag("allow_credentials"),
+        max_age=cors.number("max_age"),
         **{name: cors.items(name) for name in ("expose_headers", "allow_methods", "allow_headers")},
-    )  # fmt: skip
+    )
     if main.flag("delayed_delete"):
         carried.set("deletion", delay_h=(main.number("scrub_time") or 0) / 3600)
 
@@ -82,10 +88,12 @@ def _limits(options: Options, carried: Carried) -> None:
                 note = carried.leave_out if quota else carried.problem  # 0 forbids them
                 note(main, f"image_{item}_quota", f"the nearest possible value is {nearest}")
     carried.set(
-        "limits", image_max_bytes=main.number("image_size_cap") or 1 << 40,
-        page_images_default=main.number("limit_param_default"), page_images_max=main.number("api_limit_max"),
+        "limits",
+        image_max_bytes=main.number("image_size_cap") or 1 << 40,
+        page_images_default=main.number("limit_param_default"),
+        page_images_max=main.number("api_limit_max"),
         data_cache_max_bytes=main.number("image_cache_max_size") or None,
-    )  # fmt: skip
+    )
     carried.set("images", **{name: formats.items(name) or None for name in ("disk_formats", "container_formats")})
     if formats.flag("require_image_format_match") is False:
         carried.set("inspection", allow_mismatch=True)
@@ -132,12 +140,14 @@ def _imports(options: Options, carried: Carried) -> None:
     # Glance checks only a port that the URL names, and ignores what is disallowed while anything is allowed.
     hosts = web.items("allowed_hosts")
     carried.set(
-        "import.web_download", allowed_schemes=schemes, allowed_hosts=hosts,
+        "import.web_download",
+        allowed_schemes=schemes,
+        allowed_hosts=hosts,
         allowed_ports=ports and sorted({*ports, 80, 443}),
         disallowed_schemes=web.items("disallowed_schemes") if schemes == [] else None,
         disallowed_hosts=None if hosts else web.items("disallowed_hosts"),
         disallowed_ports=web.items("disallowed_ports", int) if ports == [] else None,
-    )  # fmt: skip
+    )
     if hosts:
         carried.to_do.append("if allowed_hosts has internal hosts, add them to import.web_download.allow_internal")
 
@@ -195,10 +205,13 @@ def _notifications(options: Options, carried: Carried) -> None:
         elif is_tls and (key != "key_file" or "cert_file" in carried.values["notifications"]):
             carried.set("notifications", **{key: carried.copy(f"rabbit-{key[:-5]}.pem", rabbit, option)})
     carried.set(
-        "notifications", transport_url_file=carried.file("transport-url", url), exchange=main.text("control_exchange"),
-        topics=section.items("topics"), publisher_id=main.text("default_publisher_id"),
+        "notifications",
+        transport_url_file=carried.file("transport-url", url),
+        exchange=main.text("control_exchange"),
+        topics=section.items("topics"),
+        publisher_id=main.text("default_publisher_id"),
         disabled=main.items("disabled_notifications"),
-    )  # fmt: skip
+    )
 
 
 def _with_ports(url: str) -> str:

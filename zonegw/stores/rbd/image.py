@@ -110,9 +110,15 @@ class Image:
         else:
             asked, answer = self._snapshot_id.value.to_bytes(8, "little"), create_string_buffer(1024)
             size = library().rados_exec(
-                self._pool.handle, b"rbd_header." + self._id, b"rbd", b"get_snapshot_name", asked, len(asked),
-                answer, len(answer),
-            )  # fmt: skip
+                self._pool.handle,
+                b"rbd_header." + self._id,
+                b"rbd",
+                b"get_snapshot_name",
+                asked,
+                len(asked),
+                answer,
+                len(answer),
+            )
             is_there = answer.raw[4:size] == self._snapshot  # its removal begins with a new name
         if not is_there:
             raise OSError(errno.ENOENT, "the image was removed")

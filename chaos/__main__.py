@@ -49,7 +49,10 @@ from raftreg.cli.connection import count
 
 DEFAULT_TIME_S = 60.0
 REPORT_FILE = "report.html"
-KEPT, BROKEN, USAGE, NOT_MADE = 0, 1, 2, 3
+KEPT = 0
+BROKEN = 1
+USAGE = 2
+NOT_MADE = 3
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -87,7 +90,8 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser.add_argument("--link", choices=PROFILES, help="the packet-level link of the last zone")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
-    busy, usual = parser.add_argument_group("with --workload night"), night.Load()
+    busy = parser.add_argument_group("with --workload night")
+    usual = night.Load()
     busy.add_argument("--uploads", type=count, default=usual.uploads, metavar="N", help="at once (%(default)s)")
     busy.add_argument("--downloads", type=count, default=usual.downloads, metavar="N", help="at once (%(default)s)")
     busy.add_argument("--image-mib", type=count, default=usual.image_mib, metavar="N", help="each (%(default)s)")

@@ -64,9 +64,11 @@ COMMAND_TIMEOUT_S = 60.0
 # Every peer reads all its rows at a limited rate: a minute for the data of half an hour.
 SCRUB_MAX_S = 300.0
 # Longer than an election timeout, and than a zone needs to notice that it is isolated.
-FAULT_MIN_S, FAULT_MAX_S = 1.5, 5.0
+FAULT_MIN_S = 1.5
+FAULT_MAX_S = 5.0
 # Between two faults, clients get some ordinary answers.
-CALM_MIN_S, CALM_MAX_S = 1.0, 3.0
+CALM_MIN_S = 1.0
+CALM_MAX_S = 3.0
 # Below, at and above an election timeout (0.3 to 0.6 s), in each direction.
 FAULT_LATENCIES_MS = (20, 150, 500)
 # Less than a leader sends under load, and hardly enough for heartbeats.
@@ -85,7 +87,8 @@ SMALL_DISK_BYTES_MIN = 8 * 1024 * 1024
 # Half of what peers and gateways keep free (limits.disk_reserve_bytes), and nothing.
 FULL_DISK_BYTES_LEFT = (128 * 1024 * 1024, 0)
 # Limits of a link's throughput.
-BANDWIDTH_KIB_PER_S_MIN, BANDWIDTH_KIB_PER_S_MAX = 1, 1024 * 1024
+BANDWIDTH_KIB_PER_S_MIN = 1
+BANDWIDTH_KIB_PER_S_MAX = 1024 * 1024
 # A cluster on a busy machine recovers long before. One that does not is reported.
 RECOVERY_MAX_S = 60.0
 # The end of a run: the last fault heals, clients end, queues drain, states are read and compared.
@@ -115,11 +118,13 @@ FEED_CHANGES_MAX = 2_000
 # Images with data of one client: at the end, all are read in the other zone.
 IMAGES_WITH_DATA_MAX = 400
 # Gateways of a zone that is a group, and how many of them keep each file (the default of group.copies).
-GROUP_SIZE, GROUP_COPIES = 3, 2
+GROUP_SIZE = 3
+GROUP_COPIES = 2
 # Image numbers of a zone that stays cut off: enough for hours, so that every create has one for the checker.
 ID_BLOCK_CUT_OFF = 500_000
 # Blocks of image numbers so small that every zone uses several of them.
-ID_BLOCK, ID_RUNWAY_H = 100, 0.02
+ID_BLOCK = 100
+ID_RUNWAY_H = 0.02
 # Gateways remove data so soon after their delay that a run sees it.
 DELETIONS_LOOK_S = 2
 # Peers keep so little log that one which was down gets a snapshot.

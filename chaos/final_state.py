@@ -50,7 +50,8 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
 
 async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
     """Ask each gateway of a group by itself, without the balancer."""
-    cluster, group = site.cluster, site.cluster.groups[zone]
+    cluster = site.cluster
+    group = site.cluster.groups[zone]
     found: GroupEvidence = {
         "zone": zone,
         "gateway": group.gateway,

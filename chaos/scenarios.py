@@ -216,7 +216,8 @@ def _causes(error: BaseException) -> str:
 
 def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fault]], dict[str, str]]:
     """The faults that can be injected here, and the reason for each of the others."""
-    fitting, left_out = [], {}
+    fitting = []
+    left_out = {}
     running = {workload.name for workload in plan.workloads}
     for kind in plan.faults:
         spoilt = sorted(running.intersection(kind.spoils))

@@ -41,7 +41,9 @@ from raftreg.service.settings import split_address as split_address
 from raftreg.service.settings_text import commented
 
 FILE_NAME = "raftreg.toml"
-KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
 # Not configurable: the most log that one append_entries carries. pysyncobj would split larger entries, and does it
 # wrongly.
 APPEND_BATCH_BYTES = 8 * MIB
@@ -347,7 +349,8 @@ class Limits(ListenerLimits):
             ),
             (
                 APPEND_BATCH_BYTES + 2 * self.entry_bytes_max <= self.frame_bytes_max,
-                f"limits.frame_bytes_max must be at least {APPEND_BATCH_BYTES + 2 * self.entry_bytes_max}, a batch of log "
+                f"limits.frame_bytes_max must be at least {APPEND_BATCH_BYTES + 2 * self.entry_bytes_max}, "
+                "a batch of log "
                 f"and two entries, not {self.frame_bytes_max}",
             ),
         )
@@ -454,7 +457,8 @@ class PeerConfig:
         return tuple(sorted(self.raft_peers))
 
     def __post_init__(self) -> None:
-        known, scheme = ", ".join(self.cluster_peers), "https://" if self.api_tls else "http://"
+        known = ", ".join(self.cluster_peers)
+        scheme = "https://" if self.api_tls else "http://"
         rules = [
             (
                 not (self.observer and self.name in self.raft_peers),

@@ -110,7 +110,8 @@ def directory_problems(directories: dict[str, Path | None]) -> list[str]:
 def owner_problems(config: Any, file: Path) -> list[str]:
     """The user who runs the process, taken to be the owner of the directory of `file`, can read all that it names. A
     check by root would not notice that otherwise."""
-    user, problems = base_of(file).stat().st_uid, []
+    user = base_of(file).stat().st_uid
+    problems = []
     for key, path in [("the configuration", file), *_paths(config, "")]:
         try:
             found = path.stat()

@@ -384,7 +384,8 @@ def from_fields(fields: Mapping[str, Any], http_status: int | None = None) -> Re
     refusal in a result is always definite.
     """
     details = {name: value for name, value in fields.items() if name not in ("code", "message", "definite", "self")}
-    code, message = str(fields.get("code", "error")), str(fields.get("message", "no reason given"))
+    code = str(fields.get("code", "error"))
+    message = str(fields.get("message", "no reason given"))
     kind = _BY_CODE.get(code)
     if kind is None:
         kind = Conflict if http_status is None else _BY_STATUS.get(http_status, InternalError)

@@ -117,7 +117,8 @@ async def _has_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
     """False: `stop` was set first. A certificate that has ended meanwhile is renewed, as it is with a store."""
     if (own := declared.lacking(config)) is None:
         return True
-    holder, connections = Holder(WithRenewal(config.tls, config.data_dir)), Connections(config.limits)
+    holder = Holder(WithRenewal(config.tls, config.data_dir))
+    connections = Connections(config.limits)
     permit = None if config.bootstrap else permit_file(config.data_dir)
     founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY, permit)
     monitoring = split_address(config.monitoring_listen) if config.monitoring_listen else None
@@ -155,7 +156,8 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
 
 @contextlib.asynccontextmanager
 async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> AsyncIterator[list[Any]]:
-    config, proposer = peer.config, LevelProposer(peer)
+    config = peer.config
+    proposer = LevelProposer(peer)
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
@@ -175,7 +177,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
     metrics.registry.register(CertificateMetrics("raftreg", peer.holder))
-    zones, lost = Census(peer.reads.view, count_zones), Census(peer.reads.view, count_lost)
+    zones = Census(peer.reads.view, count_zones)
+    lost = Census(peer.reads.view, count_lost)
     servers = Census(peer.reads.view, functools.partial(count_servers, peer.time.now_us), always=True)
 
     def status() -> dict[str, Any]:
@@ -263,7 +266,8 @@ async def _keep_certificate(peer: Peer) -> None:
             return await voters.renewed_certificate()
 
     def hosts() -> list[str]:
-        raft, api = peer.addresses.own(), peer.addresses.api().get(peer.config.name, "")
+        raft = peer.addresses.own()
+        api = peer.addresses.api().get(peer.config.name, "")
         found = raft and split_address(raft)[0], urlsplit(api).hostname
         return [host for host in found if host and host.isascii()]
 
@@ -292,7 +296,8 @@ def _status(
 
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
     """The metrics whose values the status document does not have."""
-    view, limits = peer.reads.view(), peer.config.limits
+    view = peer.reads.view()
+    limits = peer.config.limits
     return named(
         ("epoch", "Epoch of the registry; each restore or recovery begins a new one.", peer.store.identity.epoch),
         ("feature_level", "Feature level in force.", queries.level(view)),

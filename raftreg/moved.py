@@ -26,7 +26,8 @@ class MovedNames:
     """An entry of `sys.meta_path`, which gives each module in `table` a `__getattr__`."""
 
     def __init__(self, package: str, table: Mapping[str, str]) -> None:
-        self._package, self._table = package, table
+        self._package = package
+        self._table = table
         self._modules = {f"{package}.{old.partition(':')[0]}" for old in table}
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None) -> ModuleSpec | None:
@@ -65,7 +66,8 @@ class _Loader:
     """Loads a module as `source` does; an empty one without that."""
 
     def __init__(self, source: Any, names: MovedNames) -> None:
-        self._source, self._names = source, names
+        self._source = source
+        self._names = names
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._source, name)

@@ -18,7 +18,8 @@ logger = logging.getLogger(__name__)
 
 # What the scrubs of 32406e3 and 922449c say of each other's index of data keys.
 _OF_THE_INDEX = re.compile(r"a scrub found that row (I:\w+: \d+ rows of its listing indexes are missing|L:13)")
-_STEP_ROWS, _STEP_BYTES = 10_000, 8 << 20
+_STEP_ROWS = 10_000
+_STEP_BYTES = 8 << 20
 
 
 def may_be_wrongly_marked(store: Store) -> bool:

@@ -160,7 +160,8 @@ def _translated(action: str, rule: str) -> str | None:
     """A rule of 32406e3 in the language of oslo.policy; None for any other rule."""
     words = _WORDS | ({"owner": "!"} if action in _WITHOUT_IMAGE else {})
     parts = rule.split()
-    terms, joints = parts[::2], parts[1::2]
+    terms = parts[::2]
+    joints = parts[1::2]
     is_old = all(term in words or term.startswith("role:") for term in terms) and set(joints) <= {"and", "or"}
     if not is_old or len(terms) == len(joints) or words.keys().isdisjoint(terms):
         return None
@@ -169,7 +170,8 @@ def _translated(action: str, rule: str) -> str | None:
 
 def _is_anchored(pattern: str) -> bool:
     """Whether a pattern surely matches the same names anywhere as it does as a whole."""
-    outline, groups = re.sub(r"\\.|\[(?:\\.|[^]\\])*\]", "x", pattern), 1
+    outline = re.sub(r"\\.|\[(?:\\.|[^]\\])*\]", "x", pattern)
+    groups = 1
     while groups:
         outline, groups = re.subn(r"\([^()]*\)", "x", outline)
     return all(one.startswith(("^", ".*", ".+")) and one.endswith(("$", ".*", ".+")) for one in outline.split("|"))

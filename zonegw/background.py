@@ -78,7 +78,8 @@ class Background:
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         before = self.failure(name)
-        text, count = f"{type(error).__name__}: {error}", before.count + 1 if before else 1
+        text = f"{type(error).__name__}: {error}"
+        count = before.count + 1 if before else 1
         # The same failure again needs no second traceback.
         trace = None if before and before.error == text else error
         logger.error("task %s failed (%d times), goes on in %.1f s: %s", name, count, delay_s, text, exc_info=trace)

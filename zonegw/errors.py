@@ -26,7 +26,8 @@ from raftreg.service.settings import ConfigError as ConfigError
 
 def _described(cause: BaseException) -> str:
     """The cause, after the address that could not be reached, if that is known."""
-    host, port = getattr(cause, "host", None), getattr(cause, "port", None)
+    host = getattr(cause, "host", None)
+    port = getattr(cause, "port", None)
     return f"{host}:{port}: {cause_of(cause)}" if host and port else cause_of(cause)
 
 

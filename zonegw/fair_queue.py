@@ -31,7 +31,8 @@ class FairQueue:
         self.what = what
         self.running = self.waiting = 0
         _QUEUES.add(self)
-        self._places, self._room = Shares(places), Shares(WAITING_MAX)
+        self._places = Shares(places)
+        self._room = Shares(WAITING_MAX)
         # The project that is next comes first.
         self._lines: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
 
@@ -102,7 +103,8 @@ class _Place:
     __slots__ = ("_project", "_queue")
 
     def __init__(self, queue: FairQueue, project: str) -> None:
-        self._queue, self._project = queue, project
+        self._queue = queue
+        self._project = project
 
     async def __aenter__(self) -> None:
         await self._queue.take(self._project)

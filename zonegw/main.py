@@ -52,7 +52,9 @@ class Gateway(Role):
     # Start: listeners first, because clients are served whether the registry answers or not.
 
     async def __aenter__(self) -> "Gateway":
-        listeners, store, zone = self.listeners, self.store, self.config.zone
+        listeners = self.listeners
+        store = self.store
+        zone = self.config.zone
         async with stopped_on_failure(self.__aexit__):
             await store.durable()  # what was recovered at the start
             await listeners.start(
@@ -80,7 +82,8 @@ class Gateway(Role):
 
     async def _let_uploads_end(self) -> None:
         """A listener that shuts down reads no more, so it stays open for them."""
-        clock, places = asyncio.get_running_loop().time, self.machine.blobs.transfers.places
+        clock = asyncio.get_running_loop().time
+        places = self.machine.blobs.transfers.places
         end = clock() + self.config.limits.shutdown_grace_s
         while places.running and not self.failed.done() and clock() < end:  # noqa: ASYNC110 - once in a process
             await asyncio.sleep(0.05)
@@ -95,7 +98,8 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     """Run until SIGTERM or SIGINT, until a part fails, or until this peer is removed from its group."""
     os.umask(PRIVATE)
     raise_open_files_limit()
-    stop, hung_up = asyncio.Event(), asyncio.Event()
+    stop = asyncio.Event()
+    hung_up = asyncio.Event()
     loop = asyncio.get_running_loop()
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)

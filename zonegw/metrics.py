@@ -198,7 +198,8 @@ class GatewayMetrics(PeerMetrics):
 
     def _count_new(self, losses: Sequence[Mapping[str, Any]], reoffers: Sequence[Mapping[str, Any]]) -> None:
         """The status lists only the latest of these events, so their sums alone could fall."""
-        counted, self._counted_us = self._counted_us, {row["at_us"] for row in (*losses, *reoffers)}
+        counted = self._counted_us
+        self._counted_us = {row["at_us"] for row in (*losses, *reoffers)}
         self._sessions_lost.inc(sum(row["at_us"] not in counted for row in losses))
         self._reoffered.inc(sum(row["writes"] for row in reoffers if row["at_us"] not in counted))
         self._reoffers_missing.inc(sum(row["missing"] for row in reoffers if row["at_us"] not in counted))

@@ -8,12 +8,14 @@ from raftreg.service.backoff import Backoff
 
 T = TypeVar("T")
 
-_FIRST_PAUSE_S, _PAUSE_MAX_S = 0.05, 1.0
+_FIRST_PAUSE_S = 0.05
+_PAUSE_MAX_S = 1.0
 
 
 async def patiently(attempt: Callable[[], Awaitable[T]], may_pass: Callable[[Exception], bool], max_s: float) -> T:
     """The result of `attempt`, which is begun again for `max_s` while its error `may_pass`. Raises its last error."""
-    clock, pauses = asyncio.get_running_loop().time, Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
+    clock = asyncio.get_running_loop().time
+    pauses = Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
     end = clock() + max_s
     while True:
         try:

@@ -40,7 +40,8 @@ def check_acknowledged(
     are the writes in dead-letter queues, which are not lost.
     """
     all_operations = list(operations)
-    result, histories = Result(), histories_of(as_the_registry_saw(all_operations, parked))
+    result = Result()
+    histories = histories_of(as_the_registry_saw(all_operations, parked))
     rows = rows_of(registry)
     parked_creates = {uuid for uuid in images_with(parked, "create_image") if not _was_global(histories.get(uuid))}
     result.parked = len({write["uuid"] for write in parked})
@@ -120,5 +121,6 @@ def _check_zone(
             and history.uuid in rows
             and number_of(listed[history.uuid]) != number_of(rows[history.uuid])
         ):
-            here, there = number_of(listed[history.uuid]), number_of(rows[history.uuid])
+            here = number_of(listed[history.uuid])
+            there = number_of(rows[history.uuid])
             result.reject("other", f"image {history.uuid} is number {here} in {zone} and {there} in the registry")

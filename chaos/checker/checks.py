@@ -35,7 +35,8 @@ from chaos.checker.validators.servers import check_servers
 from chaos.checker.validators.sessions import check_monotonic, check_own_writes
 from chaos.checker.validators.staleness import check_staleness
 
-EVIDENCE_FILE, HISTORY_FILE = "evidence.json", "history.jsonl"
+EVIDENCE_FILE = "evidence.json"
+HISTORY_FILE = "history.jsonl"
 # The kind of operation that marks when the evidence was read.
 FINAL_STATE = "final-state"
 

@@ -26,7 +26,10 @@ from typing import Any
 
 from chaos import config
 
-INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
+INVOKE = "invoke"
+OK = "ok"
+FAIL = "fail"
+INFO = "info"
 COMPLETIONS = (OK, FAIL, INFO)
 
 
@@ -140,7 +143,9 @@ def parse(lines: Iterable[bytes]) -> list[Operation]:
 
 
 def _take(event: dict[str, Any], operations: dict[int, Operation], done: set[int]) -> None:
-    number, kind, values = event["operation"], event["type"], dict(event["values"])
+    number = event["operation"]
+    kind = event["type"]
+    values = dict(event["values"])
     if kind == INVOKE:
         if number in operations:
             raise BadHistory(f"operation {number} is invoked twice")
@@ -152,6 +157,7 @@ def _take(event: dict[str, Any], operations: dict[int, Operation], done: set[int
         raise BadHistory(f"operation {number} is completed without an invocation, or twice")
     done.add(number)
     operation = operations[number]
-    operation.outcome, operation.answered = kind, values
+    operation.outcome = kind
+    operation.answered = values
     if kind != INFO:
         operation.completed = float(event["time"])

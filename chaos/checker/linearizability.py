@@ -26,7 +26,9 @@ from chaos import config
 from chaos.checker.history import OK, Operation
 from chaos.checker.models import Model, State
 
-LINEARIZABLE, VIOLATION, UNKNOWN = "linearizable", "violation", "unknown"
+LINEARIZABLE = "linearizable"
+VIOLATION = "violation"
+UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True)
@@ -86,7 +88,8 @@ def check(operations: Iterable[Operation], model: Model, key: Callable[[Operatio
 def check_one(key: Hashable, operations: Sequence[Operation], model: Model) -> Finding:
     """Check the operations on one object. Operations that failed must be left out."""
     relevant = [o for o in operations if o.acknowledged or not model.reads(o)]
-    search, originals = _Search(model), {operation.number: operation for operation in relevant}
+    search = _Search(model)
+    originals = {operation.number: operation for operation in relevant}
     for _, ends, _, operation in sorted(_events(model.learn(relevant))):
         if not (search.end(operation) if ends else search.begin(operation)):
             if search.exhausted:

@@ -75,7 +75,8 @@ class Register:
         return operation.kind == "read"
 
     def step(self, state: Value, operation: Operation) -> Value | None:
-        version, value = operation.answered.get("version"), operation.asked.get("value")
+        version = operation.answered.get("version")
+        value = operation.asked.get("value")
         if operation.kind == "read":
             same = version in (None, state.version) and operation.answered.get("value", state.value) == state.value
             return state if same else None
@@ -146,7 +147,8 @@ class ImageLifecycle:
         )
 
     def excluded(self, state: Image, operation: Operation) -> bool:
-        version, base = operation.answered.get("version"), operation.asked.get("base")
+        version = operation.answered.get("version")
+        base = operation.asked.get("base")
         if operation.kind == "get":
             return _never_again(state, operation.answered)
         if operation.kind == "create":
@@ -180,7 +182,8 @@ def _shows(state: Image, answered: Mapping[str, Any]) -> bool:
     number = answered.get("number")
     if number is not None and state.number is not None and number != state.number:
         return False
-    seen, held = answered.get("attributes") or {}, dict(state.attributes)
+    seen = answered.get("attributes") or {}
+    held = dict(state.attributes)
     return all(name not in held or held[name] == value for name, value in seen.items())
 
 
@@ -206,7 +209,8 @@ class IdAllocation:
         return not operation.acknowledged
 
     def step(self, state: int, operation: Operation) -> int | None:
-        first, last = operation.answered["first"], operation.answered["last"]
+        first = operation.answered["first"]
+        last = operation.answered["last"]
         return int(last) if state < first <= last else None
 
     def excluded(self, state: int, operation: Operation) -> bool:

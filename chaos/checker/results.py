@@ -58,7 +58,10 @@ class Result:
             self.sentences.setdefault(count, []).append(sentence)
 
 
-PASS, FAIL, UNKNOWN, NOTHING = "pass", "FAIL", "unknown", "nothing to check"
+PASS = "pass"
+FAIL = "FAIL"
+UNKNOWN = "unknown"
+NOTHING = "nothing to check"
 
 
 @dataclass(frozen=True)

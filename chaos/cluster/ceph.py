@@ -54,7 +54,9 @@ class Ceph:
     """`conf` names the keyring with all users: admin, glance for the pool `images`, and nova for all pools."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.conf, self.keyring = directory, directory / "ceph.conf", directory / "keyring"
+        self.directory = directory
+        self.conf = directory / "ceph.conf"
+        self.keyring = directory / "keyring"
         self.fsid = str(uuid4())
         self.monitor, self.osd, self.manager = (
             Process(program, [program, "-d", "-c", str(self.conf), "-i", name], log=directory / f"{program}.log")
@@ -85,7 +87,8 @@ class Ceph:
 
     def command(self, prefix: str, **arguments: object) -> Any:
         """The monitor's answer to a command. The program `ceph` would take half a second for each."""
-        lib, request = library(), json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
+        lib = library()
+        request = json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
         texts = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
         status = lib.rados_mon_command(
             self._admin,

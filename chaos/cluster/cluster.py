@@ -178,7 +178,8 @@ class Cluster:
 
     def start_console(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Run `raftreg console` beside the cluster, and wait until it listens. Raises ClusterError."""
-        file, address = self.base / "console-token", self.wiring.listen(CONSOLE)
+        file = self.base / "console-token"
+        address = self.wiring.listen(CONSOLE)
         if not file.exists():
             write_private(file, secrets.token_urlsafe(24))
         options = ["--tls", self.wiring.operator_tls().cert.parent, "--listen", address, "--token-file", file]

@@ -82,7 +82,8 @@ class Links:
     """
 
     def __init__(self, control: str, run: str | None = None) -> None:
-        self.control, self.run = control, run or uuid.uuid4().hex[:12]
+        self.control = control
+        self.run = run or uuid.uuid4().hex[:12]
         self._host, self._port = ports.split(control)
         self._prefix = f"{self.run}-"
         self._addresses: dict[str, str] = {}
@@ -140,7 +141,8 @@ class Links:
 
     def throttle(self, names: Names, kib_per_s: int | None) -> None:
         """Limit the throughput in each direction, until `heal` or another limit; None removes the limit."""
-        least, most = config.BANDWIDTH_KIB_PER_S_MIN, config.BANDWIDTH_KIB_PER_S_MAX
+        least = config.BANDWIDTH_KIB_PER_S_MIN
+        most = config.BANDWIDTH_KIB_PER_S_MAX
         if kib_per_s is not None and not least <= kib_per_s <= most:
             raise ValueError(f"a bandwidth is {least} to {most} KiB/s, not {kib_per_s}")
         attributes = None if kib_per_s is None else {"rate": kib_per_s}

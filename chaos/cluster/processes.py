@@ -157,7 +157,8 @@ popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
 def run_module(module: str, *arguments: object, timeout_s: float, status: int = 0) -> str:
     """Run a module of this checkout and return its standard output. Raises ProcessError for another exit status."""
-    command, shown = short_command(module, *arguments), " ".join(map(str, (module, *arguments)))
+    command = short_command(module, *arguments)
+    shown = " ".join(map(str, (module, *arguments)))
     env = environment.clean(os.environ)
     try:
         done = subprocess.run(
@@ -196,8 +197,12 @@ class Process:
         launcher: Sequence[str] = (),
     ) -> None:
         self._launcher = launcher
-        self.name, self.command, self.log, self.data_dir = name, list(command), log, data_dir or log.parent
-        self._env, self._cwd = dict(environment.clean(os.environ) if env is None else env), cwd
+        self.name = name
+        self.command = list(command)
+        self.log = log
+        self.data_dir = data_dir or log.parent
+        self._env = dict(environment.clean(os.environ) if env is None else env)
+        self._cwd = cwd
         self._popen: subprocess.Popen[bytes] | None = None
         self.identity: Identity | None = None
 

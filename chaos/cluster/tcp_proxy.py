@@ -92,7 +92,8 @@ class Connection:
     async def _give(
         self, held: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, direction: str
     ) -> None:
-        loop, way = asyncio.get_running_loop(), self._link.directions[direction]
+        loop = asyncio.get_running_loop()
+        way = self._link.directions[direction]
         while True:
             due, data = await held.get()
             if (wait := due - loop.time()) > 0:
@@ -224,7 +225,9 @@ class Control:
 
     async def _create(self, request: web.Request) -> web.Response:
         body = await _body(request)
-        name, upstream, listen = _text(body, "name"), _address(body, "upstream"), _address(body, "listen")
+        name = _text(body, "name")
+        upstream = _address(body, "upstream")
+        listen = _address(body, "listen")
         if name in self._links:
             raise _refusal(web.HTTPConflict, f"there is a link {name} already")
         if len(self._links) >= config.PROXY_LINKS_MAX:
@@ -255,8 +258,10 @@ class Control:
         return web.json_response(list(self._link(request).toxics.values()))
 
     async def _add_toxic(self, request: web.Request) -> web.Response:
-        link, toxic = self._link(request), await _body(request)
-        name, stream = _text(toxic, "name"), _text(toxic, "stream")
+        link = self._link(request)
+        toxic = await _body(request)
+        name = _text(toxic, "name")
+        stream = _text(toxic, "stream")
         if stream not in DIRECTIONS:
             raise _refusal(web.HTTPBadRequest, f"stream is {stream!r}; it must be one of {', '.join(DIRECTIONS)}")
         if name in link.toxics:
@@ -266,7 +271,8 @@ class Control:
         return web.json_response(toxic)
 
     async def _remove_toxic(self, request: web.Request) -> web.Response:
-        link, name = self._link(request), request.match_info["toxic"]
+        link = self._link(request)
+        name = request.match_info["toxic"]
         if name not in link.toxics:
             raise _refusal(web.HTTPNotFound, f"link {link.name} has no toxic {name}")
         toxic = link.toxics.pop(name)

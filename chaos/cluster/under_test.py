@@ -23,7 +23,8 @@ from raftreg.storage.identity import store_path
 from zonegw.identity import static_tokens as auth
 
 # A second tenant in every zone. The first one shares images with it.
-GUEST_USER, GUEST_PROJECT = "guest", "guest"
+GUEST_USER = "guest"
+GUEST_PROJECT = "guest"
 
 
 @dataclass(frozen=True)

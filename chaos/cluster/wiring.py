@@ -43,7 +43,9 @@ PEERS = ("a", "b", "c")
 GATEWAYS: Mapping[str, str] = {"ams-1": "ams", "fra-1": "fra"}
 OPERATOR = "operator"
 # The same tenant in all zones: an image that it creates in one zone is visible in the others.
-USER, PROJECT, ROLES = "demo", "demo", ["member"]
+USER = "demo"
+PROJECT = "demo"
+ROLES = ["member"]
 ADMIN = "admin"
 INIT_TIMEOUT_S = 120
 # ops/deploy/haproxy.cfg has lines for so many.
@@ -217,7 +219,8 @@ class Wiring:
         """The address of the listener, by name of the link."""
         found: dict[str, str] = {}
         for peer in self.peers:
-            raft, api = self.listen(f"raft-{peer}"), self.listen(f"api-{peer}")
+            raft = self.listen(f"raft-{peer}")
+            api = self.listen(f"api-{peer}")
             for other in self.peers:
                 if other != peer:
                     found |= {f"raft-{other}-{peer}": raft, f"api-{other}-{peer}": api}
@@ -287,7 +290,8 @@ class Wiring:
             self._write_gateway_process(name, gateway, dialled)
 
     def _write_gateway_process(self, name: str, gateway: str, dialled: Mapping[str, str]) -> None:
-        path, in_group = self.gateway_dir(name), name != gateway
+        path = self.gateway_dir(name)
+        in_group = name != gateway
         path.mkdir(exist_ok=True)
         tls = _tls(self.registry / "gateways" / gateway / "tls")
         balancer_host, _ = split(self.listen(f"images-{gateway}"))

@@ -17,7 +17,8 @@ from chaos.cluster.under_test import ClusterUnderTest, Shape
 from raftreg.service.settings import literal
 from zonegw.config.stores import S3Config
 
-ON_FILES, ON_S3 = "fra", "ams"
+ON_FILES = "fra"
+ON_S3 = "ams"
 SHAPE = Shape(observers=0, zones=(ON_S3, ON_FILES), groups=(ON_FILES,))
 # The name of the server's process, of its address, and of the link to it.
 S3 = "s3"
@@ -61,7 +62,8 @@ class DedupCluster(ClusterUnderTest):
         program = programs.program("weed")
         if program is None:
             raise ClusterError("this workload needs SeaweedFS: make deps installs it")
-        directory, users = self.base / S3, {self.bucket.access_key: ["Admin"]}
+        directory = self.base / S3
+        users = {self.bucket.access_key: ["Admin"]}
         directory.mkdir()
         options = seaweed.configure(directory, users, secrets.token_hex(), lambda of: split(self.wiring.listen(of))[1])
         server = self.processes[S3] = Process(S3, [program, *options], log=self.base / "logs" / "s3.log", cwd=directory)

@@ -24,7 +24,9 @@ async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> l
         directories = map(cluster.groups[zone].data_dir, cluster.groups[zone].peers)
         files = [file for directory in directories for file in directory.glob("data/??/*.pack")]
         return [file.name for file in files if await asyncio.to_thread(_in_file, file, old, new)]
-    store, connection, found = S3Store(cluster.bucket, Limits()), S3Connection(cluster.bucket, Limits()), []
+    store = S3Store(cluster.bucket, Limits())
+    connection = S3Connection(cluster.bucket, Limits())
+    found = []
     try:
         for name in [listed[0] async for listed in store.names() if listed[0].endswith(".pack")]:
             with suppress(NotFound):

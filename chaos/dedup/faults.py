@@ -45,7 +45,8 @@ class PowerLoss(KillZone):
 
 
 class PowerLossOfGroup(PowerLoss):
-    name, zone = "power-loss-group", ON_FILES
+    name = "power-loss-group"
+    zone = ON_FILES
 
 
 class S3Away(Fault):

@@ -25,9 +25,12 @@ from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import Site, Workload, new_uuid
 from zonegw.blobs.mounts import IDENTITY_FILE
 
-_SERVERS_PER_ZONE, _KEPT = 2, 3
+_SERVERS_PER_ZONE = 2
+_KEPT = 3
 # A disk has blocks, a third of them holes. Enough change in a day that packs are soon worth repacking.
-_BLOCK_BYTES, _BLOCKS, _CHANGED_BLOCKS = 32 << 10, 48, 5
+_BLOCK_BYTES = 32 << 10
+_BLOCKS = 48
+_CHANGED_BLOCKS = 5
 # An upload lasts so many of a client's pauses, so that faults find some under way.
 _PIECES = 16
 # Data that begin with text would be inspected as the descriptor of a VMDK.
@@ -35,7 +38,8 @@ _BOOT_SECTOR = bytes(512)
 # A backup job waits longer than a fault lasts. An upload that it gives up would prove nothing.
 _PATIENCE_S = 30.0
 # The end of a disk never changes. Its middle is in a chunk of its own, which is stored as it is.
-_SYSTEM_BYTES, _PROBE = 160 << 10, slice(80 << 10, (80 << 10) + 32)
+_SYSTEM_BYTES = 160 << 10
+_PROBE = slice(80 << 10, (80 << 10) + 32)
 _READER = "dedup-reader"
 # A lease; or a sweep of a minute on a busy machine, after which the next one waits four times as long.
 _SETTLE_MAX_S = 300.0
@@ -55,8 +59,11 @@ class Dedup(Workload):
 
     async def _server(self, site: Site, home: str, rank: int) -> None:
         process = f"dedup-{home}-{rank}"
-        chance, other = site.chance(process), next(one for one in site.cluster.gateways if one != home)
-        server, disk, kept = new_uuid(chance), [_block(chance) for _ in range(_BLOCKS)], list[str]()
+        chance = site.chance(process)
+        other = next(one for one in site.cluster.gateways if one != home)
+        server = new_uuid(chance)
+        disk = [_block(chance) for _ in range(_BLOCKS)]
+        kept = list[str]()
         disk.append(chance.randbytes(_SYSTEM_BYTES))
         self._servers[home].append((server, disk[-1]))
         async with (
@@ -103,7 +110,8 @@ class Dedup(Workload):
     async def _damage(self, site: Site, cluster: DedupCluster) -> None:
         """In each zone, a chunk of one of its own servers and one of the other zone's go bad. The next backup of each
         server, and its copy, build on them: their packs were verified a moment ago."""
-        chance, spoilt = site.chance(_READER), list[tuple[str, bytes]]()
+        chance = site.chance(_READER)
+        spoilt = list[tuple[str, bytes]]()
         for home, servers in self._servers.items():
             async with ZoneClient(cluster, home, site.history, _READER, timeout_s=_PATIENCE_S) as client:
                 for (server, system), zone in zip(servers, cluster.zones, strict=True):
@@ -158,7 +166,8 @@ async def _delete(zone: ZoneClient, one: str) -> None:
 
 async def _settled(site: Site, promise: str, exceptions: Callable[[], Awaitable[list[str]]]) -> None:
     """Wait until the promise has no exceptions, and record those that remain."""
-    operation, end = site.history.invoke(_READER, SETTLED, promise=promise), time.monotonic() + _SETTLE_MAX_S
+    operation = site.history.invoke(_READER, SETTLED, promise=promise)
+    end = time.monotonic() + _SETTLE_MAX_S
     while (found := await exceptions()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
         await asyncio.sleep(config.FILES_LOOK_S)
     site.history.ok(operation, exceptions=found[: config.PROBLEMS_SHOWN_MAX])

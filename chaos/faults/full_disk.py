@@ -19,7 +19,8 @@ class FullDisk(Fault):
     """
 
     name = "full-disk"
-    _victim, _left = "", 0
+    _victim = ""
+    _left = 0
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
         return cluster.small_disks.missing and cluster.disturbances.missing

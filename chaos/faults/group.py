@@ -48,7 +48,8 @@ class OfOneGateway(OfGroup):
 
     def _wait_replaced(self) -> None:
         """Wait until the balancer finds exactly the other gateways healthy, and one of them leads."""
-        group, others = self._group, [peer for peer in self._group.peers if peer != self._victim]
+        group = self._group
+        others = [peer for peer in self._group.peers if peer != self._victim]
 
         def is_replaced() -> bool:
             return group.balancer.serving() == others and any((group.view(one) or {}).get("leads") for one in others)
@@ -69,7 +70,8 @@ class KillLeader(OfOneGateway):
 
 
 class KillFollower(KillLeader):
-    name, hits_leader = "group-kill-follower", False
+    name = "group-kill-follower"
+    hits_leader = False
 
 
 class PauseLeader(OfOneGateway):
@@ -87,7 +89,8 @@ class PauseLeader(OfOneGateway):
 
 
 class PauseFollower(PauseLeader):
-    name, hits_leader = "group-pause-follower", False
+    name = "group-pause-follower"
+    hits_leader = False
 
 
 class IsolateLeader(OfOneGateway):
@@ -98,7 +101,8 @@ class IsolateLeader(OfOneGateway):
     _mode: Mode = "blackhole"
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        aim, self._mode = super().aim(cluster, chance), chance.choice(("blackhole", "reset"))
+        aim = super().aim(cluster, chance)
+        self._mode = chance.choice(("blackhole", "reset"))
         return Aim(f"{aim.target} ({self._mode})", down=aim.down)
 
     def inject(self, cluster: ClusterUnderTest) -> None:
@@ -110,7 +114,8 @@ class IsolateLeader(OfOneGateway):
 
 
 class IsolateFollower(IsolateLeader):
-    name, hits_leader = "group-partition-follower", False
+    name = "group-partition-follower"
+    hits_leader = False
 
 
 class WipeLeader(KillLeader):
@@ -129,7 +134,8 @@ class WipeLeader(KillLeader):
 
 
 class WipeFollower(WipeLeader):
-    name, hits_leader = "group-wipe-follower", False
+    name = "group-wipe-follower"
+    hits_leader = False
 
 
 class RollingRestart(OfGroup):

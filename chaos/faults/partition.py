@@ -112,7 +112,8 @@ class ZoneFromPeer(Partition):
     name = "partition-zone-peer"
 
     def _choose(self, cluster: ClusterUnderTest, chance: random.Random) -> tuple[Aim, Sequence[str]]:
-        gateway, peer = chance.choice(cluster.gateways), chance.choice(cluster.peers)
+        gateway = chance.choice(cluster.gateways)
+        peer = chance.choice(cluster.peers)
         return Aim(f"{gateway} from peer {peer}"), [f"registry-{gateway}-{peer}"]
 
 

@@ -72,7 +72,8 @@ class PoisonedMessage(Fault):
         asyncio.run(self._delete(cluster))
 
     async def _send(self, cluster: ClusterUnderTest, tls: Any) -> None:
-        session, chain = str(uuid.UUID(int=self._chance.getrandbits(128), version=4)), bytes(16)
+        session = str(uuid.UUID(int=self._chance.getrandbits(128), version=4))
+        chain = bytes(16)
         async with Client(cluster.registry_urls, ssl=tls, deadline_s=_DEADLINE_S) as registry:
             with contextlib.suppress(errors.RegistryError):
                 await registry.open_session(

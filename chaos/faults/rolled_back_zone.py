@@ -65,7 +65,8 @@ def _copy_of(store: Path) -> Path:
 @contextlib.contextmanager
 def _kept_from_clients(cluster: ClusterUnderTest, gateway: str) -> Iterator[str]:
     """A gateway started within this block listens on the returned address, which no client knows."""
-    path, elsewhere = cluster.wiring.gateway_dir(gateway) / "zonegw.toml", Reservation()
+    path = cluster.wiring.gateway_dir(gateway) / "zonegw.toml"
+    elsewhere = Reservation()
     known = path.read_text(encoding="utf-8")
     path.write_text(known.replace(cluster.wiring.listen(f"images-{gateway}"), elsewhere.address), encoding="utf-8")
     try:

@@ -21,7 +21,8 @@ class Step:
 
 def steps(seed: int, together: Sequence[str], alone: Sequence[str] = ()) -> Iterator[Step]:
     """An endless sequence. Every fault comes once before any is repeated. A third of the steps have two faults."""
-    chance, number = random.Random(f"{seed}.schedule"), 0
+    chance = random.Random(f"{seed}.schedule")
+    number = 0
     while together or alone:
         order = [*together, *alone]
         chance.shuffle(order)

@@ -20,7 +20,8 @@ from chaos.faults.fault import Aim, Fault
 from chaos.faults.schedule import Step
 from chaos.workloads.workload import Site
 
-PROCESS, KIND = "faults", "fault"
+PROCESS = "faults"
+KIND = "fault"
 
 
 class HealingFailed(ClusterError):
@@ -42,7 +43,8 @@ class FaultSequence:
     """Injects faults of the given kinds. `injected`, `troubles` and the file contain the results."""
 
     def __init__(self, site: Site, kinds: Sequence[type[Fault]], path: Path, progress: Callable[[str], None]) -> None:
-        self._site, self._path = site, path
+        self._site = site
+        self._path = path
         self._kinds = {kind.name: kind for kind in kinds}
         self.injected: list[Injected] = []
         self.troubles: list[str] = []
@@ -56,7 +58,8 @@ class FaultSequence:
         """
         if cut_off is None:
             return await self._steps(until, each_once)
-        cluster, history = self._site.cluster, self._site.history
+        cluster = self._site.cluster
+        history = self._site.history
         await asyncio.to_thread(cluster.keep_cut_off, cut_off)
         cut = history.invoke(PROCESS, KIND, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
         await self._steps(until, each_once)
@@ -97,7 +100,9 @@ class FaultSequence:
 
     async def _aimed(self, step: Step) -> list[tuple[Fault, Aim]]:
         """The faults with their targets. A fault is left out if another one has its process down."""
-        chance, aimed, down = random.Random(f"{self._site.seed}.{step.number}"), list[tuple[Fault, Aim]](), set[str]()
+        chance = random.Random(f"{self._site.seed}.{step.number}")
+        aimed = list[tuple[Fault, Aim]]()
+        down = set[str]()
         for name in step.faults:
             fault = self._kinds[name]()
             aim = await asyncio.to_thread(fault.aim, self._site.cluster, chance)
@@ -139,7 +144,8 @@ class FaultSequence:
         history.ok(healing)
 
     async def _recovered(self, step: Step, records: Sequence[Injected]) -> None:
-        healed, cluster = time.monotonic(), self._site.cluster
+        healed = time.monotonic()
+        cluster = self._site.cluster
         whole = await asyncio.to_thread(wait_until, cluster.is_whole, config.RECOVERY_MAX_S, config.LOOK_S)
         for record in records:
             record.healed, record.recovered = healed, time.monotonic() if whole else None

@@ -92,6 +92,7 @@ def rot(cluster: Cluster, peer: str) -> None:
         state = environment.open_db(newest, create=False)
         with environment.begin(write=True, db=state) as txn, txn.cursor() as cursor:
             cursor.set_range(CHANGES)
-            key, value = bytes(cursor.key()), bytearray(cursor.value())
+            key = bytes(cursor.key())
+            value = bytearray(cursor.value())
             value[len(value) // 2] ^= 1
             txn.put(key, bytes(value))

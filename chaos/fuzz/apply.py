@@ -47,7 +47,10 @@ class Session:
     """What a gateway knows of its session."""
 
     def __init__(self, uuid: str) -> None:
-        self.uuid, self.token, self.sequence, self.hash = uuid, 1, 0, CHAIN_START
+        self.uuid = uuid
+        self.token = 1
+        self.sequence = 0
+        self.hash = CHAIN_START
         self.blocks: list[tuple[int, int]] = []
 
 
@@ -61,7 +64,8 @@ class Fuzzer:
         self.sessions = {gateway: Session(uuid_of(gateway)) for gateway in GATEWAYS}
         self.epoch = (1, 0)
         self.revision = self.compacted = 0
-        self.doomed, self.is_ending = random.choice(ZONES), False
+        self.doomed = random.choice(ZONES)
+        self.is_ending = False
         self.image_size = random.choice((0, 5, NUMBER_MAX, NUMBER_MAX // 128))  # a copy must have its image's size
         # Some histories are of few sorts of commands, which leads deeper into them.
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
@@ -169,7 +173,8 @@ class Fuzzer:
     # -- commands -------------------------------------------------------------------------------------------------
 
     def create_image(self) -> Document:
-        attributes, locations = self.attributes(), self.locations()
+        attributes = self.attributes()
+        locations = self.locations()
         if self.maybe(0.8):
             attributes |= {"status": "active" if locations else "queued", "size": self.image_size}
         command: Document = {
@@ -272,7 +277,8 @@ class Fuzzer:
 
     def grant_block(self) -> Document:
         gateway = self.random.choice(list(GATEWAYS))
-        session, size = self.sessions[gateway], self.random.choice((1, 5, 2**24))
+        session = self.sessions[gateway]
+        size = self.random.choice((1, 5, 2**24))
         return {"op": "grant_block", "gateway": gateway, "session": session.uuid, "size": size, "token": session.token}
 
     def seal_blocks(self) -> Document:
@@ -317,7 +323,8 @@ class Fuzzer:
 
     def revoke_certificates(self) -> Document:
         """Rarely a gateway's, since that ends its session."""
-        role, name = "gateway" if self.maybe(0.1) else "client", self.random.choice([*GATEWAYS, "other"])
+        role = "gateway" if self.maybe(0.1) else "client"
+        name = self.random.choice([*GATEWAYS, "other"])
         until = self.random.choice((1, 2, NUMBER_MAX))
         return {"op": "revoke_certificates", "role": role, "name": name, "issued_until": until, "signature": b"s"}
 
@@ -393,16 +400,19 @@ class Fuzzer:
         return {"op": "set_places", "zone": self.random.choice(ZONES), "places": places}
 
     def offer_copy(self) -> Document:
-        zone, alias = self.random.choice(ZONES), f"i{self.random.randrange(1, self.next_uuid + 3)}"
+        zone = self.random.choice(ZONES)
+        alias = f"i{self.random.randrange(1, self.next_uuid + 3)}"
         image = {"uuid": uuid_of(alias), "created_at": 1, "updated_at": 1, "status": "active", "size": self.size()}
         image["properties"] = self.backup()
         image["locations"] = [{"zone": zone, "store": "s", "key": alias + zone, "size": image["size"]}]
-        home, number = self.random.choice(ZONES), self.random.choice(self.numbers)
+        home = self.random.choice(ZONES)
+        number = self.random.choice(self.numbers)
         more = {"replica": {"origin": home, "keep_s": 9}, "deleted": self.maybe(0.5)} if self.maybe(0.8) else {}
         return {"op": "offer_copy", "zone": zone, "image": image, "number": number, "home": home, **more}
 
     def set_prefetched(self) -> Document:
-        zone, alias = self.random.choice(ZONES), f"i{self.random.randrange(1, self.next_uuid + 2)}"
+        zone = self.random.choice(ZONES)
+        alias = f"i{self.random.randrange(1, self.next_uuid + 2)}"
         copy = {"zone": zone, "store": "s", "key": alias + self.random.choice(ZONES), "size": self.size()}
         location = self.random.choice((copy, copy, copy | {"status": "pending"}, None))
         return {"op": "set_prefetched", "zone": zone, "uuid": uuid_of(alias), "location": location}
@@ -532,7 +542,8 @@ def history(random: Random, count: int, validated_every: int, reached: Counter[s
                     scrub = Pass()
                     other = Life(View(view.txn, view.db, scrub.watch, view.env), validate=False)
                     other.now_us = life.now_us
-                entry, expected = [], []
+                entry = []
+                expected = []
         machine.validate_state(other.view)
         assert queries.counts(other.view) == queries.counts(life.view)
         return life.digest()

@@ -35,8 +35,11 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
     """Verify `count` changed copies of a backup. Each must be refused with BackupError, or have all its content; one
     with valid checksums may have another content."""
     with TemporaryDirectory() as directory:
-        backup, values = _backup(Path(directory), chance), Values(chance)
-        whole, right, changed = backup.read_bytes(), verify(backup), backup.with_name("changed")
+        backup = _backup(Path(directory), chance)
+        values = Values(chance)
+        whole = backup.read_bytes()
+        right = verify(backup)
+        changed = backup.with_name("changed")
         for _ in range(count):
             forged = chance.random() < 0.5
             data = _forged(whole, values) if forged else values.damaged(whole)
@@ -57,9 +60,11 @@ def check(chance: random.Random, count: int, findings: Findings) -> None:
 
 def _backup(directory: Path, chance: random.Random) -> Path:
     """The backup of a peer that has applied some commands, and has more in its log."""
-    peer, file = directory / "a", directory / "backup"
+    peer = directory / "a"
+    file = directory / "backup"
     initialise(peer, cluster_id="fuzz", peer="a", peers=("a",))
-    store, fuzzer = Store(peer, map_size_bytes=_LIMITS.map_size_bytes, sync=False), Fuzzer(chance)
+    store = Store(peer, map_size_bytes=_LIMITS.map_size_bytes, sync=False)
+    fuzzer = Fuzzer(chance)
     journal = Journal(store)
     with contextlib.closing(store):
         journal.add(b"\0", 1, 0)  # as every log begins
@@ -77,7 +82,8 @@ def _backup(directory: Path, chance: random.Random) -> Path:
 def _forged(whole: bytes, values: Values) -> bytes:
     """The backup with one changed chunk or label, and checksums that match."""
     label_at = int.from_bytes(whole[-12:-4], "big")
-    frames, file = [], BytesIO(whole[_MAGIC_BYTES:label_at])
+    frames = []
+    file = BytesIO(whole[_MAGIC_BYTES:label_at])
     while prefix := file.read(4):
         frames.append(file.read(int.from_bytes(prefix, "big")))
     label = whole[label_at:-_FOOTER_BYTES]

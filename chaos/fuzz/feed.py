@@ -77,7 +77,10 @@ class _Gateway:
     """A gateway that gets each change when it has taken the one before."""
 
     def __init__(self, directory: Path, values: Values, count: int, findings: Findings) -> None:
-        self._directory, self._values, self._count, self._findings = directory, values, count, findings
+        self._directory = directory
+        self._values = values
+        self._count = count
+        self._findings = findings
         self.sent = asyncio.Event()
         self.last = ""
         config = Config(
@@ -103,7 +106,8 @@ class _Gateway:
         records = self._records()
         while revision < self._count:
             revision += 1
-            record, was_set_aside = next(records), self._set_aside()
+            record = next(records)
+            was_set_aside = self._set_aside()
             changed = self._values.chance.random() < 0.5
             if changed:
                 record = self._changed(record)
@@ -122,9 +126,11 @@ class _Gateway:
         """Change records of random histories."""
         for number in range(self._count):
             with a_state(self._directory, str(number)) as view:
-                life, fuzzer = Life(view, validate=False), Fuzzer(self._values.chance)
+                life = Life(view, validate=False)
+                fuzzer = Fuzzer(self._values.chance)
                 # No two images have the same UUID or number.
-                fuzzer.next_uuid, revision = number * _COMMANDS, 0
+                fuzzer.next_uuid = number * _COMMANDS
+                revision = 0
                 life.do({"op": "allocate_ids", "count": 1 + number * _COMMANDS % _NUMBERS_MAX})
                 for _ in range(_COMMANDS):
                     command = fuzzer.step()

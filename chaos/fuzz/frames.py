@@ -76,7 +76,8 @@ class _Sender:
     """The link of B to each other voter."""
 
     def __init__(self, cluster: Cluster, values: Values) -> None:
-        self._cluster, self._values = cluster, values
+        self._cluster = cluster
+        self._values = values
         self._links: dict[str, FrameProtocol] = {}
 
     def frame(self, target: RaftNode) -> bytes:

@@ -40,8 +40,13 @@ class HttpListener:
         *,
         endless: Sequence[str] = (),
     ) -> None:
-        self._name, self._url, self._callers, self._requests = name, url, callers, requests
-        self._findings, self._chance, self._endless = findings, chance, endless
+        self._name = name
+        self._url = url
+        self._callers = callers
+        self._requests = requests
+        self._findings = findings
+        self._chance = chance
+        self._endless = endless
         self._number = 0
         self.refused: dict[str, str] = {}
 
@@ -57,7 +62,8 @@ class HttpListener:
         await asyncio.gather(*(client() for _ in range(_CLIENTS)))
 
     async def _one(self) -> None:
-        request, caller = self._requests.make(), self._chance.choice(list(self._callers))
+        request = self._requests.make()
+        caller = self._chance.choice(list(self._callers))
         self._number += 1
         identity = f"req-{self._number:08x}-0000-4000-8000-{self._chance.getrandbits(48):012x}"
         for last in (False, True):

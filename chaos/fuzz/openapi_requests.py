@@ -47,7 +47,8 @@ class Requests:
 
     def __init__(self, document: Mapping[str, Any], chance: random.Random, left_out: tuple[str, ...] = ()) -> None:
         self._document = document
-        self._chance, self._values = chance, Values(chance)
+        self._chance = chance
+        self._values = Values(chance)
         self._operations = {
             f"{method.upper()} {path}": (path, item[method], item.get("parameters", []))
             for path, item in document["paths"].items()

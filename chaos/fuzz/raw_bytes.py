@@ -40,7 +40,8 @@ async def send(
     """Open `count` connections, several at a time, with one of the TLS contexts or without TLS, and send one input on
     each. What comes back doesn't matter: the listener must go on. `hello` is one that a peer accepts."""
     host, _, port = address.rpartition(":")
-    values, remaining = Values(chance), iter(range(count))
+    values = Values(chance)
+    remaining = iter(range(count))
 
     async def client() -> None:
         for _ in remaining:

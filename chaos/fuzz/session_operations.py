@@ -21,8 +21,10 @@ async def send(client: Client, gateway: str, zone: str, count: int, findings: Fi
 
     `client` has the gateway's certificate.
     """
-    values, session = Values(chance), str(uuid.UUID(int=chance.getrandbits(128), version=4))
-    sequence, running_hash = 0, wire.CHAIN_START
+    values = Values(chance)
+    session = str(uuid.UUID(int=chance.getrandbits(128), version=4))
+    sequence = 0
+    running_hash = wire.CHAIN_START
     await client.open_session(
         gateway=gateway, zone=zone, session=session, highest_sequence=0, acked_sequence=0, acked_hash=running_hash
     )
@@ -42,7 +44,8 @@ async def send(client: Client, gateway: str, zone: str, count: int, findings: Fi
                 findings.report(f"sessions {error.code}", f"sessions: {error.code} {error}; payload {shown}")
             continue
         findings.statuses["sessions 200"] += 1
-        sequence, running_hash = sequence + 1, wire.chain_hash(running_hash, payload)
+        sequence = sequence + 1
+        running_hash = wire.chain_hash(running_hash, payload)
 
 
 def _command(chance: random.Random, zone: str) -> dict[str, Any]:

@@ -38,7 +38,8 @@ def _check(cluster: Cluster, values: Values, count: int, findings: Findings) -> 
     cluster.elect("A")
     cluster.settle()
     cluster.isolate("C")
-    chunks, before = _newer_snapshot(cluster), cluster.values("C")
+    chunks = _newer_snapshot(cluster)
+    before = cluster.values("C")
     for left in reversed(range(count)):
         changed = _changed(chunks, values) if left else chunks
         _send(cluster, changed)
@@ -48,7 +49,8 @@ def _check(cluster: Cluster, values: Values, count: int, findings: Findings) -> 
             shown = msgpack.packb(changed)[:_SHOWN_BYTES_MAX].hex()
             findings.report("snapshots", f"snapshots: C has a wrong state or ended: {cluster.dead} after {shown}")
             return
-        chunks, before = _newer_snapshot(cluster), cluster.values("C")
+        chunks = _newer_snapshot(cluster)
+        before = cluster.values("C")
 
 
 def _newer_snapshot(cluster: Cluster) -> list[Any]:
@@ -61,7 +63,8 @@ def _newer_snapshot(cluster: Cluster) -> list[Any]:
 
 def _snapshot(cluster: Cluster) -> list[Any]:
     """A's state in chunks, as C gets them."""
-    node, file = cluster.nodes["A"], BytesIO()
+    node = cluster.nodes["A"]
+    file = BytesIO()
     with closing(node.store.begin_read()) as reader:
         write_snapshot(reader, node.applied, ChunkWriter(file, _CHUNK_BYTES), lambda _rows: None)
     file.seek(0)
@@ -73,7 +76,8 @@ def _snapshot(cluster: Cluster) -> list[Any]:
 
 def _send(cluster: Cluster, chunks: list[Any]) -> None:
     """C gets the chunks from A, one in each tick."""
-    term, index = cluster.nodes["A"].term, cluster.nodes["A"].commit_index
+    term = cluster.nodes["A"].term
+    index = cluster.nodes["A"].commit_index
     for chunk in chunks:
         if "C" in cluster.nodes:
             message = {"type": "append_entries", "term": term, "commit_index": index, "serialized": chunk}
@@ -83,8 +87,10 @@ def _send(cluster: Cluster, chunks: list[Any]) -> None:
 
 def _changed(chunks: list[Any], values: Values) -> list[Any]:
     """The chunks with one of them changed, lost, repeated or moved."""
-    chance, made = values.chance, list(chunks)
-    place, kind = chance.randrange(len(made)), chance.random()
+    chance = values.chance
+    made = list(chunks)
+    place = chance.randrange(len(made))
+    kind = chance.random()
     if kind < 0.1:
         del made[place]
     elif kind < 0.2:

@@ -88,7 +88,8 @@ class Values:
         return value
 
     def _changed_map(self, value: dict[str, Any]) -> dict[str, Any]:
-        made, name = dict(value), self.chance.choice(list(value))
+        made = dict(value)
+        name = self.chance.choice(list(value))
         kind = self.chance.random()
         if kind < 0.7:
             made[name] = self.changed(made[name])
@@ -101,7 +102,8 @@ class Values:
         return made
 
     def _changed_list(self, value: list[Any]) -> list[Any]:
-        made, place = list(value), self.chance.randrange(len(value))
+        made = list(value)
+        place = self.chance.randrange(len(value))
         kind = self.chance.random()
         if kind < 0.7:
             made[place] = self.changed(made[place])

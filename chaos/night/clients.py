@@ -15,7 +15,8 @@ from chaos.workloads.workload import Site, new_uuid
 # Load may wait: a client is as patient as HAProxy.
 REQUEST_MAX_S = 330.0
 # A slow upload sends for a minute unless it is told to end, which is longer than all faults take.
-_PIECES, _SLOW_PAUSE_S = 240, 0.25
+_PIECES = 240
+_SLOW_PAUSE_S = 0.25
 # Clients that wait for the same fault go on within this time, so that some meet each of its stages.
 _SPREAD_S = 2.0
 _SLOW_READER_PAUSE_S = 3.0
@@ -25,9 +26,13 @@ class Upload:
     """One image with its data, which are `noise` with the image's UUID and a number in each piece."""
 
     def __init__(self, site: Site, gateway: str, process: str, noise: bytes) -> None:
-        self._site, self._gateway, self._process, self._noise = site, gateway, process, noise
+        self._site = site
+        self._gateway = gateway
+        self._process = process
+        self._noise = noise
         chance = site.chance(process)
-        self.uuid, self._delay_s = new_uuid(chance), chance.uniform(0, _SPREAD_S)
+        self.uuid = new_uuid(chance)
+        self._delay_s = chance.uniform(0, _SPREAD_S)
         self.is_created = self.is_stored = False
         digest = hashlib.sha512()
         for piece in self._pieces():
@@ -56,7 +61,8 @@ class Upload:
             await asyncio.sleep(self._delay_s)
         if self.is_created:
             async with self._client() as zone:
-                path, body = f"/v2/images/{self.uuid}/file", self._body(slow_until)
+                path = f"/v2/images/{self.uuid}/file"
+                body = self._body(slow_until)
                 self.is_stored = bool(await zone.noted("upload", self._asked, "PUT", path, data=body, headers=OCTETS))
 
     async def _body(self, slow_until: asyncio.Event | None) -> AsyncIterator[bytes]:
@@ -83,7 +89,8 @@ class _HashingClient(ZoneClient):
 async def download(site: Site, gateway: str, process: str, images: list[str]) -> None:
     """Read one of the images. Half of the clients pause before they read."""
     chance = site.chance(process)
-    one, pause_s = chance.choice(images), chance.choice((0.0, _SLOW_READER_PAUSE_S))
+    one = chance.choice(images)
+    pause_s = chance.choice((0.0, _SLOW_READER_PAUSE_S))
     async with _HashingClient(site.cluster, gateway, site.history, process, timeout_s=REQUEST_MAX_S) as zone:
         await zone.noted(
             "download",

@@ -17,7 +17,9 @@ from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from raftreg.service.settings import literal
 
-ZONE, GATEWAY, REMOTE_GATEWAY = "fra", "fra-1", "ams-1"
+ZONE = "fra"
+GATEWAY = "fra-1"
+REMOTE_GATEWAY = "ams-1"
 SHAPE = Shape(observers=0, zones=("ams", ZONE), groups=(ZONE,))
 
 
@@ -84,7 +86,8 @@ class NightCluster(ClusterUnderTest):
 
     def terms(self) -> dict[str, int]:
         """The highest Raft terms of the group and of the registry. Raises ClusterError."""
-        group, found = self.groups[ZONE], dict[str, int]()
+        group = self.groups[ZONE]
+        found = dict[str, int]()
 
         def all_answer() -> bool:
             views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.ask_peer, self.peers)]}
@@ -108,7 +111,8 @@ def peak_memory() -> dict[int, int]:
 
     It is an upper bound: mapped files count, shared pages count in each process, and the peaks need not coincide.
     """
-    parents, own = {}, {}
+    parents = {}
+    own = {}
     for file in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             if found := re.search(rb"(?s)\nPPid:\s*(\d+).*\nVmHWM:\s*(\d+) kB", (file / "status").read_bytes()):

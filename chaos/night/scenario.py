@@ -26,7 +26,8 @@ from chaos.workloads.workload import Site
 NAME = "night"
 FAULTS = (PauseLeader, TransferLeadership, KillLeader)
 # How long slow uploads last without faults, and how long they run before each fault.
-_CALM_S, _BEFORE_FAULT_S = 5.0, 1.0
+_CALM_S = 5.0
+_BEFORE_FAULT_S = 1.0
 # The kernel keeps each process's peak, so only short-lived children can be missed.
 _MEMORY_LOOK_S = 1.0
 _DOWNLOADS_PER_REMOTE_IMAGE = 10
@@ -65,7 +66,10 @@ async def _watch_memory(cluster: NightCluster) -> None:
 
 class _Night:
     def __init__(self, plan: Plan, load: Load, cluster: NightCluster, now: Now) -> None:
-        self._plan, self._load, self._cluster, self._now = plan, load, cluster, now
+        self._plan = plan
+        self._load = load
+        self._cluster = cluster
+        self._now = now
         self._site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
         chance = self._site.chance("noise")
         self._noise = b"".join(chance.randbytes(2**20) for _ in range(load.image_mib))
@@ -75,7 +79,8 @@ class _Night:
         self._elections: dict[str, int] = {}
 
     async def run(self) -> Ran:
-        cluster, site = self._cluster, self._site
+        cluster = self._cluster
+        site = self._site
         before = cluster.bytes_between_gateways
         with contextlib.closing(site.history):
             async with self._without_faults("uploads"):
@@ -121,7 +126,8 @@ class _Night:
 
     async def _calm_uploads(self) -> list[Upload]:
         """A quarter is fast, the others are slow."""
-        uploads, end = await self._created("calm", self._load.uploads), asyncio.Event()
+        uploads = await self._created("calm", self._load.uploads)
+        end = asyncio.Event()
         asyncio.get_running_loop().call_later(_CALM_S, end.set)
         await asyncio.gather(*(one.send(slow_until=end if rank % 4 else None) for rank, one in enumerate(uploads)))
         return uploads
@@ -129,9 +135,11 @@ class _Night:
     async def _uploads_under_faults(self) -> list[Upload]:
         """Some are fast, some end during each fault, and some outlast all. A tenth more begin during each fault."""
         self._show("uploads under faults")
-        faults, count = self._plan.faults, self._load.uploads
+        faults = self._plan.faults
+        count = self._load.uploads
         uploads = await self._created("rough", count + len(faults) * -(-count // 10))
-        begins, end = [asyncio.Event() for _ in faults], asyncio.Event()
+        begins = [asyncio.Event() for _ in faults]
+        end = asyncio.Event()
         ends = [end, None, *begins, end, None]
         async with asyncio.TaskGroup() as clients:
             for rank, one in enumerate(uploads[:count]):
@@ -147,7 +155,8 @@ class _Night:
 
     async def _fault(self, fault: Fault, begin: asyncio.Event) -> None:
         """Inject it until the group has another leader, heal it, and wait until the group is whole."""
-        cluster, noted = self._cluster, self._site.history
+        cluster = self._cluster
+        noted = self._site.history
         before = await asyncio.to_thread(cluster.terms)
         aim = await asyncio.to_thread(fault.aim, cluster, self._site.chance(fault.name))
         self._show(f"{fault.name}: {aim.target}")

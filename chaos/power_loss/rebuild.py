@@ -167,7 +167,8 @@ def _blocks(write: Note, block_bytes: int) -> range:
 
 def _within(write: Note, start: int, end: int) -> Note:
     """The part of a write that lies in [start, end)."""
-    first, last = max(start, write.offset), min(end, write.offset + len(write.data))
+    first = max(start, write.offset)
+    last = min(end, write.offset + len(write.data))
     data = write.data[first - write.offset : max(first, last) - write.offset]
     return Note("W", write.sequence, first, len(data), data)
 

@@ -12,8 +12,11 @@ from itertools import groupby
 from chaos.checker.history import Operation
 from chaos.report.figures import OUTCOMES, Bucket, FaultFigures, Span, ended
 
-WIDTH, LEFT, RIGHT = 1000, 110, 10
-ROW, CHART = 14, 120
+WIDTH = 1000
+LEFT = 110
+RIGHT = 10
+ROW = 14
+CHART = 120
 AXIS = 22
 TICKS = 8
 
@@ -76,7 +79,8 @@ def _axis(scale: Scale, y: float) -> list[str]:
 
 def timeline(rows: dict[str, list[str | None]], over: Span, faults: Sequence[FaultFigures]) -> str:
     """A row for each client, coloured by the outcomes of its requests."""
-    scale, height = Scale(over), ROW * max(1, len(rows))
+    scale = Scale(over)
+    height = ROW * max(1, len(rows))
     parts = [*_shades(scale, faults, height), *_axis(scale, height)]
     for position, (name, row) in enumerate(rows.items()):
         parts.append(_text(LEFT - 6, ROW * position + 11, name, "name"))
@@ -86,7 +90,8 @@ def timeline(rows: dict[str, list[str | None]], over: Span, faults: Sequence[Fau
 
 def _row(row: Sequence[str | None], y: float, scale: Scale) -> list[str]:
     """Adjacent buckets with the same outcome become one bar."""
-    bars, position = [], 0
+    bars = []
+    position = 0
     for outcome, group in groupby(row):
         length = len(list(group))
         if outcome is not None:
@@ -103,7 +108,8 @@ def throughput(buckets: Sequence[Bucket], over: Span, faults: Sequence[FaultFigu
     most = max((sum(bucket.counts.values()) for bucket in buckets), default=0) or 1
     parts = [*_shades(scale, faults, CHART), *_axis(scale, CHART)]
     for position, bucket in enumerate(buckets):
-        x, y = scale(over.start + position * over.width), float(CHART)
+        x = scale(over.start + position * over.width)
+        y = float(CHART)
         for outcome in OUTCOMES:
             height = bucket.counts[outcome] / most * (CHART - 10)
             if height:
@@ -152,11 +158,13 @@ def window(operations: Sequence[Operation]) -> str:
     start = min(operation.invoked for operation in operations)
     end = max(max(ended(operation), operation.invoked) for operation in operations)
     over = Span(start, max(end, start + 1e-3), 1)
-    scale, height = Scale(over), ROW * len(operations)
+    scale = Scale(over)
+    height = ROW * len(operations)
     parts = []
     for position, operation in enumerate(operations):
         y = ROW * position
-        x, width = scale(operation.invoked), scale(max(ended(operation), operation.invoked)) - scale(operation.invoked)
+        x = scale(operation.invoked)
+        width = scale(max(ended(operation), operation.invoked)) - scale(operation.invoked)
         parts.append(_text(LEFT - 6, y + 11, f"{operation.number} {operation.kind}", "name"))
         parts.append(_rect(x, y + 2, max(width, 2.0), ROW - 4, operation.outcome, operation.process))
     return _svg(height + 4, "the operations around it", parts)

@@ -137,7 +137,8 @@ def faults(operations: Sequence[Operation]) -> list[FaultFigures]:
 def _fault(
     fault: Operation, requests: Sequence[Operation], acknowledged: dict[str, list[Operation]], last: float
 ) -> FaultFigures:
-    began, until = float(fault.asked.get("began", fault.invoked)), min(fault.completed, last)
+    began = float(fault.asked.get("began", fault.invoked))
+    until = min(fault.completed, last)
     counts = dict.fromkeys(OUTCOMES, 0)
     for request in requests:
         if began <= ended(request) <= until:
@@ -158,7 +159,8 @@ def _fault(
 
 def _longest_pause(moments: Sequence[float], began: float, until: float) -> float:
     """The longest time between two neighbours of which some lies between `began` and `until`."""
-    first, past = max(0, bisect_left(moments, began) - 1), bisect_right(moments, until) + 1
+    first = max(0, bisect_left(moments, began) - 1)
+    past = bisect_right(moments, until) + 1
     within = moments[first:past]
     return max((later - earlier for earlier, later in pairwise(within)), default=0.0)
 

@@ -126,7 +126,8 @@ def _violation(violation: Violation, by_number: dict[int, Operation]) -> str:
 
 
 def _operation(operation: Operation, first: float) -> tuple[str, ...]:
-    asked, answered = _short(operation.asked), _short(operation.answered)
+    asked = _short(operation.asked)
+    answered = _short(operation.answered)
     end = figures.ended(operation)
     return (
         f"{operation.number} {escape(operation.kind)}",

@@ -44,7 +44,8 @@ def main(arguments: list[str]) -> int:
         for seed in range(options.base, options.base + options.seeds)
     ]
     DIRECTORY.mkdir(parents=True, exist_ok=True)
-    started, totals = time.monotonic(), Totals()
+    started = time.monotonic()
+    totals = Totals()
     try:
         _run(jobs, options, totals)
     except BaseException:

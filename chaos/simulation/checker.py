@@ -103,7 +103,8 @@ class Checker:
         self, name: str, index: int, payload: bytes | None, results: Sequence[Any], view: View, now_us: int
     ) -> None:
         """A peer has applied an entry. Entry and state must be those of all other peers at this index."""
-        entry, known = _digest(payload), self.timeline
+        entry = _digest(payload)
+        known = self.timeline
         if payload is not None and index not in known.entries:
             _check(known.model.learn, index, payload, results)
             self._check_time(read_head(view).time_us - now_us, index)
@@ -140,7 +141,8 @@ class Checker:
         known = timeline.entries
         differing = (index for index, payload in log if index in known and known[index] != _digest(payload))
         revision = timeline.rewind(next(differing, log[-1][0]) - 1)
-        self.timeline, self._leaders = timeline, {}
+        self.timeline = timeline
+        self._leaders = {}
         self._floor = [(moment, min(floor, revision)) for moment, floor in self._floor]
         self._written = [write for write in self._written if write[1] <= revision]
         for operation in self.operations:
@@ -218,7 +220,9 @@ class Checker:
 
     def _close(self, operation: Operation, revision: int, result: dict[str, Any]) -> None:
         self._moment += 1
-        operation.answered, operation.revision, operation.result = self._moment, revision, result
+        operation.answered = self._moment
+        operation.revision = revision
+        operation.result = result
 
     def _raise_floor(self, revision: int) -> None:
         if revision > self._floor[-1][1]:
@@ -226,7 +230,8 @@ class Checker:
 
     def _floor_at(self, moment: int) -> int:
         """The highest revision that was returned to any client before this moment."""
-        low, high = 0, len(self._floor)
+        low = 0
+        high = len(self._floor)
         while low < high - 1:
             middle = (low + high) // 2
             if self._floor[middle][0] < moment:
@@ -286,7 +291,8 @@ class Checker:
     def _check_write(
         self, operation: Operation, view: View, owners: dict[int, str], created: list[tuple[int, int]]
     ) -> None:
-        uuid, result = operation.details["uuid"], operation.result
+        uuid = operation.details["uuid"]
+        result = operation.result
         image = queries.get_image(view, {"uuid": uuid})
         if image is None:
             raise Violation(f"lost: the {operation.kind} of image {uuid} was acknowledged to {operation.client}")

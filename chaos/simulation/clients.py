@@ -55,7 +55,8 @@ class Caller(Process):
             except _NOT_HERE as error:
                 self._preferred = error.details.get("leader")
             except (errors.Indefinite, TimeoutError):
-                unknown, self._preferred = True, None
+                unknown = True
+                self._preferred = None
             await asyncio.sleep(self.world.random.uniform(0, PAUSE_S))
         if unknown:
             raise errors.OutcomeUnknown("no answer in time")
@@ -160,7 +161,8 @@ class ApiClient(Caller):
     async def _update(self) -> None:
         if not self._hot:
             return
-        target, name = self.world.random.choice(self._hot), f"{self.name} {self._count} new"
+        target = self.world.random.choice(self._hot)
+        name = f"{self.name} {self._count} new"
         command = {"op": "update_image", "image": {"uuid": target}, "set": {"name": name}}
         await self._write("update", [command], [{"uuid": target, "name": name}])
 

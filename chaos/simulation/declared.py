@@ -30,10 +30,14 @@ FAULTS = tuple(
     for kind in faults.FAULTS
     if kind not in ("passed-off-disk", "rolled-back-disk", "recovered", "restored", "voter-change")
 )
-FOUNDINGS, FOUNDING_EVENTS = 12, 250
+FOUNDINGS = 12
+FOUNDING_EVENTS = 250
 _LINK_FAULTS = (faults.flap, faults.half_open, faults.delay, faults.delay)
 # Shares of the events of a founding.
-_WIPE_RATE, _KILL_RATE, _LINK_RATE, _MEND_RATE = 0.005, 0.01, 0.02, 0.1
+_WIPE_RATE = 0.005
+_KILL_RATE = 0.01
+_LINK_RATE = 0.02
+_MEND_RATE = 0.1
 
 
 class DeclaredProcess(RegistryProcess):
@@ -78,7 +82,8 @@ class DeclaredProcess(RegistryProcess):
 
 
 class DeclaredSchedule(Schedule):
-    machine, possible_faults = DeclaredProcess, FAULTS
+    machine = DeclaredProcess
+    possible_faults = FAULTS
 
     def __init__(
         self, directory: Path, seed: int, voters: int, templates: Templates, tls: TlsFiles, *, kinds: Sequence[str]
@@ -108,7 +113,8 @@ class DeclaredSchedule(Schedule):
         self.world.note(f"{peer.name} gets an empty disk")
 
     def _founding_step(self) -> None:
-        world, draw = self.world, self.random.random()
+        world = self.world
+        draw = self.random.random()
         world.steps += 1
         victim = self.random.choice(world.peers)
         # The only store is lost more often: answers from it may be on their way.

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from chaos.simulation.schedule import Schedule
 
 # One of so many restores is killed, at one of its first reports of progress: each costs a copy of the disk.
-KILLED_EVERY, KILL_POINTS_MAX = 3, 6
+KILLED_EVERY = 3
+KILL_POINTS_MAX = 6
 _BACKUP = "backup"
 _REGULAR = regular_entry(b"")
 
@@ -67,7 +68,8 @@ def restored(schedule: Schedule) -> bool:
     shutil.rmtree(first.directory)
     first.directory.mkdir()
     configured = Configured(first.directory / "raftreg.toml", first.config)
-    epoch, now_us = schedule.next_epoch(), schedule.world.wall_us()
+    epoch = schedule.next_epoch()
+    now_us = schedule.world.wall_us()
     restore = partial(recovery.from_backup, configured, file, epoch=epoch, id_floor=None, now_us=now_us)
     if schedule.world.steps % KILLED_EVERY:
         restore()

@@ -174,7 +174,8 @@ def suspension(schedule: Schedule) -> bool:
 
 def wrong_clock(schedule: Schedule) -> bool:
     """The wall clock of a peer, in half of the cases the leader, is days off. Half of the clocks stay right."""
-    voters, leaders = schedule.world.voters, schedule.world.leaders()
+    voters = schedule.world.voters
+    leaders = schedule.world.leaders()
     victim = schedule.random.choice(leaders if leaders and schedule.random.random() < 0.5 else voters)
     if not schedule.may_have_wrong_clock(victim):
         return False

@@ -55,7 +55,8 @@ class RegistryClient(Client):
 
     def __init__(self, gateway: Caller, config: Config) -> None:
         super().__init__(config.endpoints)
-        self._gateway, self._config = gateway, config
+        self._gateway = gateway
+        self._config = config
 
     async def _ask(self, commands: list[Document], deadline_s: float | None = None) -> list[Result]:
         method = "propose-in-session" if commands[0]["op"] in self.IN_SESSION else "propose"

@@ -28,7 +28,10 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     """The parts of an event loop that tasks, futures and timeouts need, and simulated connections."""
 
     def __init__(self, name: str, clock: Callable[[], float], network: Network, failures: list[BaseException]) -> None:
-        self.name, self._clock, self._network, self._failures = name, clock, network, failures
+        self.name = name
+        self._clock = clock
+        self._network = network
+        self._failures = failures
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._order = 0
@@ -56,7 +59,8 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(None)
 
     def _drain(self) -> None:
-        ran, ready = 0, self._ready
+        ran = 0
+        ready = self._ready
         self._interrupted = False
         while not self._closed:
             self._collect_timers()
@@ -101,7 +105,8 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._closed = self._interrupted = True
         self._ready.clear()
         self._timers.clear()
-        tasks, self._tasks = list(self._tasks.values()), {}
+        tasks = list(self._tasks.values())
+        self._tasks = {}
         for task in tasks:
             if not task.done():
                 task._log_destroy_pending = False  # type: ignore[attr-defined]

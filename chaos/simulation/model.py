@@ -46,7 +46,8 @@ class Model:
                 self._once(request, index)
             ok = result["ok"]
             if command["op"] == "session_operation":
-                command, inner = unpack(command["payload"]), ok["result"]
+                command = unpack(command["payload"])
+                inner = ok["result"]
                 if "ok" not in inner:
                     continue
                 ok = inner["ok"]

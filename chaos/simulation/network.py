@@ -23,7 +23,9 @@ class Stream:
     """One direction of a connection."""
 
     def __init__(self, number: int, source: Process, target: Process) -> None:
-        self.number, self.source, self.target = number, source, target
+        self.number = number
+        self.source = source
+        self.target = target
         self.certificate = source.certificate  # the machine may get a new one while bytes are in transit
         self.chunks: deque[bytes] = deque()
         self.size = 0
@@ -36,7 +38,8 @@ class Stream:
 
     def detach(self) -> asyncio.Protocol | None:
         """Disconnect the reader; returns its protocol."""
-        protocol, self.protocol = self.protocol, None
+        protocol = self.protocol
+        self.protocol = None
         return protocol
 
     def write(self, data: bytes) -> None:
@@ -76,7 +79,8 @@ class Connection:
     """Two streams. `outward` begins at the process that has connected."""
 
     def __init__(self, number: int, dialler: Process, listener: Process) -> None:
-        self.dialler, self.listener = dialler, listener
+        self.dialler = dialler
+        self.listener = listener
         self.outward = Stream(2 * number, dialler, listener)
         self.homeward = Stream(2 * number + 1, listener, dialler)
         self.streams = (self.outward, self.homeward)
@@ -87,8 +91,10 @@ class SimulatedTransport(asyncio.Transport):
 
     def __init__(self, network: Network, connection: Connection, mine: Stream, theirs: Stream) -> None:
         super().__init__()
-        self._network, self.connection = network, connection
-        self._mine, self._theirs = mine, theirs
+        self._network = network
+        self.connection = connection
+        self._mine = mine
+        self._theirs = theirs
         self._closing = False
 
     def write(self, data: Any) -> None:
@@ -123,7 +129,8 @@ class SimulatedTransport(asyncio.Transport):
     def lost(self) -> None:
         """Report the end of the connection to the own protocol."""
         self._closing = True
-        process, protocol = self._mine.source, self._theirs.detach()
+        process = self._mine.source
+        protocol = self._theirs.detach()
         if protocol is not None and process.alive:
             process.loop.call_soon(protocol.connection_lost, None)
 
@@ -132,7 +139,8 @@ class _Server:
     """The result of `create_server`."""
 
     def __init__(self, network: Network, address: str) -> None:
-        self._network, self._address = network, address
+        self._network = network
+        self._address = address
 
     @property
     def sockets(self) -> list[Any]:
@@ -174,7 +182,8 @@ class Network:
     """All connections. `abort_loses()` decides whether an aborted connection loses the bytes in transit."""
 
     def __init__(self, processes: dict[str, Process], abort_loses: Callable[[], bool]) -> None:
-        self._processes, self.abort_loses = processes, abort_loses
+        self._processes = processes
+        self.abort_loses = abort_loses
         self.listeners: dict[str, tuple[str, Callable[[], asyncio.BaseProtocol]]] = {}
         self.connections: list[Connection] = []
         self.blocked: set[tuple[str, str]] = set()

@@ -78,13 +78,16 @@ class Operator(Caller):
 
 def voter_change(schedule: Schedule) -> bool:
     """An operator adds, removes, replaces or moves a voter. The change goes on while other faults happen."""
-    operator, world = schedule.operator, schedule.world
+    operator = schedule.operator
+    world = schedule.world
     if not operator.idle:
         return False
-    voters, retired = world.voters, world.retired
+    voters = world.voters
+    retired = world.retired
     may_remove = len(voters) > 2 and schedule.may_remove_a_voter()
     actions = ["move", *(["remove"] * 2 if may_remove else []), *(["add", "replace"] * 2 if retired else [])]
-    action, peer = schedule.random.choice(actions), schedule.random.choice(voters)
+    action = schedule.random.choice(actions)
+    peer = schedule.random.choice(voters)
     world.note(f"an operator begins to {action} {peer.name if action != 'add' else 'a voter'}")
     if action == "move":
         operator.move(peer)

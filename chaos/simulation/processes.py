@@ -63,7 +63,8 @@ class Process:
     """
 
     def __init__(self, world: World, name: str, role: str) -> None:
-        self.world, self.name = world, name
+        self.world = world
+        self.name = name
         self.alive = False
         self.paused_until = 0.0
         self.clock_ahead_s = self.slept_s = 0.0

@@ -35,8 +35,10 @@ class Call:
     """One request: in transit, being served, or its answer in transit."""
 
     def __init__(self, client: Process, server: RegistryProcess, method: str, body: Document) -> None:
-        self.client, self.server = client, server
-        self._method, self._body = method, body
+        self.client = client
+        self.server = server
+        self._method = method
+        self._body = body
         self.answered: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._life = server.loop
         self._result: Any = None
@@ -114,7 +116,8 @@ async def _propose(server: RegistryProcess, body: Document) -> list[Result]:
 
 async def _propose_in_session(server: RegistryProcess, body: Document) -> list[Result]:
     """A handshake or operations. As the API does, it refuses a delayed request, which would end the session."""
-    first, reads = body["commands"][0], server.running.reads
+    first = body["commands"][0]
+    reads = server.running.reads
     if first["op"] == "open_session":
         await reads.barrier("linearizable")
         beyond = first["highest_sequence"] + 1
@@ -136,7 +139,8 @@ async def _bootstrap(server: RegistryProcess, body: Document) -> Document:
 
 async def _changes(server: RegistryProcess, body: Document) -> list[Document]:
     """The messages that a connection to the changefeed gets first: some changes, and a heartbeat."""
-    peer, after = server.running, wire.parse_cursor(body["after"])
+    peer = server.running
+    after = wire.parse_cursor(body["after"])
     feed = Feed(peer.reads, epoch=peer.store.identity.epoch, limits=peer.limits)
     feed.check(after)
     changes, revision = feed.chunk(after.revision, as_msgpack=True, own=body["own"])
@@ -149,7 +153,8 @@ async def _heartbeat(server: RegistryProcess, body: Document) -> Document:
     assert server.leases is not None
     answer = await server.leases.heartbeat(body["zone"], body["gateway"], body["level"])
     reads = server.running.reads
-    view, staleness = reads.view(), reads.freshness()["staleness_s"]
+    view = reads.view()
+    staleness = reads.freshness()["staleness_s"]
     state = {"epoch": server.running.store.identity.epoch, "revision": queries.revision(view), "staleness_s": staleness}
     return answer | {"state": None if staleness is None else state}
 

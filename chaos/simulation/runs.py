@@ -126,7 +126,8 @@ _stopped: Event
 def _prepare(directory: Path, stopped: Event) -> None:
     global _bench, _stopped
     logging.disable(logging.CRITICAL)
-    _bench, _stopped = Bench(directory), stopped
+    _bench = Bench(directory)
+    _stopped = stopped
     # Loaded modules stay, and a schedule leaves little garbage. Searching for cycles would take 5 % of the time.
     gc.freeze()
     gc.set_threshold(GARBAGE_MAX)

@@ -29,7 +29,8 @@ T = TypeVar("T")
 
 STEPS = 1900
 # Every second schedule changes the voters, with this many chances among its kinds of faults.
-VOTER_CHANGE, VOTER_CHANGE_SHARE = "voter-change", 3
+VOTER_CHANGE = "voter-change"
+VOTER_CHANGE_SHARE = 3
 # Acknowledged writes before and after everything is repaired. Those under faults are what a schedule is for.
 UNDER_FAULTS_MIN = 50
 AFTER_FAULTS_MIN = 20
@@ -44,19 +45,23 @@ STEPS_MAX = 20_000
 # The share of events in which everything in transit arrives: else most writes would wait for the repair.
 EXCHANGE_RATE = 0.02
 ROUNDS_MAX = 2000
-ROUND_S, EXCHANGES_PER_ROUND = 0.1, 14
-KINDS_MIN, KINDS_MAX = 3, 8
+ROUND_S = 0.1
+EXCHANGES_PER_ROUND = 14
+KINDS_MIN = 3
+KINDS_MAX = 8
 CLIENTS = 8
 CLOCK_STEPS_S = (0.02, 0.05, 0.05, 0.1, 0.1, 0.3)
 # The share of clock events: few, so that much happens between two heartbeats. Without a leader there are more, but not
 # so many that the messages of an election arrive too late.
-CLOCK_RATE, ELECTION_CLOCK_RATE = 0.03, 0.36
+CLOCK_RATE = 0.03
+ELECTION_CLOCK_RATE = 0.36
 FAULT_RATES = (0.01, 0.02, 0.04)
 SMALL_BATCH_BYTES = 1024  # a few entries, so that a repeated transmission is split
 SLOW_OBSERVERS_BYTES_PER_S = 5000  # so little that observers lag for much of a schedule
 MENDS_PER_FAULT = (1, 2, 4)
 # One of so many schedules ends with a registry that can't go on. Its voters must name this command.
-DISKS_LOST_EVERY, WAY_OUT = 10, "raftreg recover"
+DISKS_LOST_EVERY = 10
+WAY_OUT = "raftreg recover"
 
 
 @dataclass(frozen=True)
@@ -206,7 +211,8 @@ class Schedule:
 
     def step(self) -> None:
         """One event of the world, one fault or one repair, and then the cheap checks."""
-        world, draw = self.world, self.random.random()
+        world = self.world
+        draw = self.random.random()
         world.steps += 1
         if draw < self.mix.fault_rate and not self._is_stalled():
             self._fault()
@@ -221,7 +227,8 @@ class Schedule:
         return self.world.checker.acknowledged + STALLED_WRITES < WRITES_PER_EVENT * self.world.steps
 
     def _event(self) -> None:
-        world, draw = self.world, self.random.random()
+        world = self.world
+        draw = self.random.random()
         if draw < (CLOCK_RATE if world.leading else self._election_clock_rate):
             world.pass_time(self.random.choice(CLOCK_STEPS_S))
             return
@@ -341,7 +348,8 @@ class Schedule:
 
     def _check(self) -> None:
         """Cheap checks of the peers that have run since the last event."""
-        touched, self.world.touched = self.world.touched, set()
+        touched = self.world.touched
+        self.world.touched = set()
         for name in touched:
             peer = self.world.processes[name]
             self.world.leading.discard(name)

@@ -41,7 +41,8 @@ class Life:
     failed: Callable[[str], None] = staticmethod(no_defect)
 
     def __init__(self, view: View, *, validate: bool = True) -> None:
-        self.view, self.validate = view, validate
+        self.view = view
+        self.validate = validate
         self.now_us = START_US
         self.index = machine.applied_index(view)
 

@@ -68,7 +68,8 @@ class _Port:
     """The network of one voter: frames go into the cluster's queues."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self._cluster, self._name = cluster, name
+        self._cluster = cluster
+        self._name = name
 
     def send(self, peer: str, message: Mapping[str, object]) -> None:
         if message["type"] in _ABOUT_CLOCKS and not self._cluster.compares_clocks:
@@ -100,7 +101,10 @@ class Cluster:
         random.seed(seed)
         self.compares_clocks = compares_clocks
         self.ahead_s: dict[str, float] = {}
-        self.directory, self.names, self.observers, self.limits = directory, names, observers, limits
+        self.directory = directory
+        self.names = names
+        self.observers = observers
+        self.limits = limits
         self.clock = Clock()
         self._clock_before = use_clock(self.clock)
         self.nodes: dict[str, RaftNode] = {}

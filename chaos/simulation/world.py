@@ -45,7 +45,10 @@ class World:
     """The processes by name, and everything that they share."""
 
     def __init__(self, directory: Path, seed: int, templates: Templates, tls: TlsFiles) -> None:
-        self.directory, self.seed, self.templates, self.tls = directory, seed, templates, tls
+        self.directory = directory
+        self.seed = seed
+        self.templates = templates
+        self.tls = tls
         # The product draws election timeouts from the module `random`.
         random.seed(seed)
         self.random = random.Random(seed)
@@ -104,7 +107,8 @@ class World:
     @contextlib.contextmanager
     def inside(self, process: Process) -> Iterator[None]:
         """Code of this process runs in the block."""
-        before, self._inside = self._inside, process
+        before = self._inside
+        self._inside = process
         try:
             yield
         finally:
@@ -112,7 +116,8 @@ class World:
 
     def drain(self, process: Process) -> None:
         """Run a process until it is idle. Like `inside`, but faster."""
-        before, self._inside = self._inside, process
+        before = self._inside
+        self._inside = process
         try:
             process.loop.drain()
         finally:

@@ -19,7 +19,8 @@ from chaos.workloads.images_api import OCTETS, RETRIED, Image, ImagesApi, Images
 
 CLIENTS = 8
 # Compressed increments of small servers; enough that data matter, not so much that the disk decides.
-BACKUP_BYTES_MIN, BACKUP_BYTES_MAX = 16 * 1024, 192 * 1024
+BACKUP_BYTES_MIN = 16 * 1024
+BACKUP_BYTES_MAX = 192 * 1024
 # One backup with all its retries: longer than any outage that the gateway has to bridge.
 BACKUP_TIMEOUT_S = 60.0
 
@@ -31,7 +32,8 @@ class BackupRequests:
     """
 
     def __init__(self, api: ImagesApi, gateway: str, history: History, retried: Collection[int] = RETRIED) -> None:
-        self._gateway, self._history = gateway, history
+        self._gateway = gateway
+        self._history = history
         self._persist = partial(api.persist, patience_s=BACKUP_TIMEOUT_S, retried=retried)
         self.longest_pause_s = 0.0
 
@@ -58,7 +60,8 @@ class BackupRequests:
 
     async def _noted(self, client: str, kind: str, asked: dict[str, Any], request: Awaitable[Image]) -> None:
         """Await a request and record it. Its duration counts as a pause of the client."""
-        operation, began = self._history.invoke(client, kind, **asked), time.monotonic()
+        operation = self._history.invoke(client, kind, **asked)
+        began = time.monotonic()
         try:
             image = await request
         except TimeoutError:
@@ -90,7 +93,10 @@ class BackupJob(BackupRequests):
         on_done: Callable[[int], object] = lambda _: None,
     ) -> None:
         super().__init__(api, gateway, history, retried)
-        self.count, self._seed, self._clients, self._on_done = count, seed, clients, on_done
+        self.count = count
+        self._seed = seed
+        self._clients = clients
+        self._on_done = on_done
         self.done = 0
         self.uuids: list[str] = []
         self._next = 0

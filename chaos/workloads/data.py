@@ -16,7 +16,8 @@ from chaos.workloads.images_api import OCTETS, Answer
 from chaos.workloads.recording import Values, ZoneClient
 from chaos.workloads.workload import Site, Workload, new_uuid
 
-BYTES_MIN, BYTES_MAX = 1, 256 * 1024
+BYTES_MIN = 1
+BYTES_MAX = 256 * 1024
 
 
 class Data(Workload):
@@ -31,7 +32,8 @@ class Data(Workload):
 
     async def _client(self, site: Site, home: str, other: str) -> None:
         process = f"data-{home}"
-        chance, stored = site.chance(process), self._stored.setdefault(home, [])
+        chance = site.chance(process)
+        stored = self._stored.setdefault(home, [])
         async with (
             ZoneClient(site.cluster, home, site.history, process) as at_home,
             ZoneClient(site.cluster, other, site.history, process) as abroad,

@@ -43,7 +43,9 @@ class GroupLife(Workload):
         ]
 
     async def _client(self, site: Site, gateway: str, process: str) -> None:
-        chance, alive, waiting = site.chance(process), list[str](), deque[str]()
+        chance = site.chance(process)
+        alive = list[str]()
+        waiting = deque[str]()
         async with ZoneClient(site.cluster, gateway, site.history, process) as zone:
             while await site.pace():
                 drawn = chance.random()
@@ -91,7 +93,8 @@ class GroupLife(Workload):
 
 
 async def _use(zone: ZoneClient, chance: random.Random, alive: list[str]) -> None:
-    one, drawn = chance.choice(alive), chance.random()
+    one = chance.choice(alive)
+    drawn = chance.random()
     if drawn < 0.45:
         await rename(zone, one, f"name-{chance.getrandbits(32):08x}")
         await show(zone, one)

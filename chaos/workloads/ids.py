@@ -21,11 +21,13 @@ from raftreg.client import Client, SyncClient, new_key
 NUMBERS_AT_ONCE_MAX = 50
 # The share of repeated requests.
 REPEATED = 0.3
-TASKS, THREADS = 4, 3
+TASKS = 4
+THREADS = 3
 # Calls without a pause. Each begins just after another has returned, when an ID from an earlier request would be lower.
 BURST_CALLS = 3
 # The share of calls that are cancelled, and the longest time before that: about two requests.
-CANCELLED, CANCEL_MAX_S = 0.2, 0.02
+CANCELLED = 0.2
+CANCEL_MAX_S = 0.02
 
 
 class Ids(Workload):
@@ -55,7 +57,8 @@ class Ids(Workload):
             while await site.pace():
                 await asyncio.wrap_future(pool.submit(_blocking_burst, site, process, client))
 
-        urls, tls = site.cluster.registry_urls, site.cluster.client_context()
+        urls = site.cluster.registry_urls
+        tls = site.cluster.client_context()
         with ThreadPoolExecutor(THREADS) as pool, SyncClient(urls, ssl=tls, deadline_s=config.REQUEST_MAX_S) as client:
             await asyncio.gather(*(work(f"ids-thread-{number}") for number in range(THREADS)))
 
@@ -65,7 +68,8 @@ class Ids(Workload):
         async with client:
             registry = RegistryClient(client, site.history, process)
             while await site.pace():
-                key, count = new_key(), chance.randint(1, NUMBERS_AT_ONCE_MAX)
+                key = new_key()
+                count = chance.randint(1, NUMBERS_AT_ONCE_MAX)
                 for _ in range(2 if chance.random() < REPEATED else 1):
                     await registry.noted("allocate", {"key": key}, _allocate(client, key, count))
 

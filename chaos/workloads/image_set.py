@@ -25,7 +25,8 @@ class ImageSet(Workload):
         ]
 
     async def _client(self, site: Site, gateway: str, process: str) -> None:
-        chance, made = site.chance(process), list[str]()
+        chance = site.chance(process)
+        made = list[str]()
         async with ZoneClient(site.cluster, gateway, site.history, process) as zone:
             while await site.pace() and len(made) < config.IMAGES_PER_CLIENT_MAX:
                 await self._step(zone, chance, made)

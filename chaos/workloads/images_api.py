@@ -56,7 +56,8 @@ class ImagesApi:
 
     def __init__(self, zone: Zone, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
         self.url = zone.url
-        self._token, self._timeout_s = zone.token, timeout_s
+        self._token = zone.token
+        self._timeout_s = timeout_s
         self._status_token = zone.status_token or zone.token
         self._http: aiohttp.ClientSession | None = None
 

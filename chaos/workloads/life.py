@@ -33,7 +33,8 @@ class Life(Workload):
         ]
 
     async def _client(self, site: Site, home: str, other: str, process: str) -> None:
-        chance, alive = site.chance(process), list[str]()
+        chance = site.chance(process)
+        alive = list[str]()
         async with (
             ZoneClient(site.cluster, home, site.history, process) as at_home,
             ZoneClient(site.cluster, other, site.history, process) as abroad,
@@ -45,7 +46,8 @@ class Life(Workload):
                     await self._step(at_home, abroad, chance, alive)
 
     async def _step(self, home: ZoneClient, abroad: ZoneClient, chance: random.Random, alive: list[str]) -> None:
-        one, drawn = chance.choice(alive), chance.random()
+        one = chance.choice(alive)
+        drawn = chance.random()
         if drawn < 0.4:
             await rename(home, one, f"name-{chance.getrandbits(32):08x}")
         elif drawn < 0.5:

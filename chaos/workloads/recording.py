@@ -35,7 +35,9 @@ class ZoneClient(ImagesApi):
     ) -> None:
         url = f"http://{cluster.wiring.listen(f'images-{gateway}')}"
         super().__init__(Zone(url, token or cluster.wiring.token(gateway)), timeout_s)
-        self.gateway, self.zone, self.process = gateway, cluster.zone_of(gateway), process
+        self.gateway = gateway
+        self.zone = cluster.zone_of(gateway)
+        self.process = process
         self._history = history
 
     async def noted(
@@ -87,7 +89,8 @@ class RegistryClient:
     """Records the calls of a registry client."""
 
     def __init__(self, client: Client, history: History, process: str) -> None:
-        self.client, self.process = client, process
+        self.client = client
+        self.process = process
         self._history = history
 
     async def noted(self, kind: str, asked: Values, call: Awaitable[Values]) -> Values | None:

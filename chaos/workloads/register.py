@@ -18,7 +18,8 @@ from chaos.workloads.workload import Site, Workload, new_uuid
 from raftreg.client.client import Client
 from raftreg.state.schema import Image
 
-REGISTERS, FREE_CLIENTS = 2, 2
+REGISTERS = 2
+FREE_CLIENTS = 2
 
 
 class Register(Workload):
@@ -56,7 +57,8 @@ class Register(Workload):
                 await self._step(registry, chance, reads_only)
 
     async def _step(self, registry: RegistryClient, chance: random.Random, reads_only: bool) -> None:
-        one, client = chance.choice(self._registers), registry.client
+        one = chance.choice(self._registers)
+        client = registry.client
         seen = await registry.noted("read", {"uuid": one}, _read(client, one))
         if reads_only:
             return

@@ -19,7 +19,8 @@ from raftreg import errors
 from raftreg.client.client import Client, new_key
 
 # Pairs of clients, and writes of each pair to an image before it is deleted.
-PAIRS, WRITES = 2, 10
+PAIRS = 2
+WRITES = 10
 REPEATED = 0.2
 
 
@@ -30,7 +31,8 @@ class RegistryImages(Workload):
         return [self._pair(site, number) for number in range(PAIRS)]
 
     async def _pair(self, site: Site, number: int) -> None:
-        chance, peers = site.chance(f"images-{number}"), site.cluster.peers
+        chance = site.chance(f"images-{number}")
+        peers = site.cluster.peers
         async with site.client() as free, site.client(peers[number % len(peers)]) as bound:
             one = RegistryClient(free, site.history, f"images-{number}-free")
             other = RegistryClient(bound, site.history, f"images-{number}-bound")

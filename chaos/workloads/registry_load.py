@@ -44,9 +44,11 @@ class RegistryLoad:
         kinds: Sequence[str] = tuple(KINDS),
         recorded: History | None = None,
     ) -> None:
-        self.cluster, self.seed = cluster, seed
+        self.cluster = cluster
+        self.seed = seed
         self.history = recorded or History(cluster.base / "history.jsonl")
-        self._clients, self._kinds = clients, kinds
+        self._clients = clients
+        self._kinds = kinds
         self._acknowledged_at: list[float] = []
         self._stop = asyncio.Event()
         self._moved = asyncio.Condition()
@@ -98,7 +100,8 @@ class RegistryLoad:
             ) from None
 
     async def _client(self, number: int) -> None:
-        chance, own = random.Random(f"{self.seed}.{number}"), list[str]()
+        chance = random.Random(f"{self.seed}.{number}")
+        own = list[str]()
         async with self.cluster.client(OPERATION_DEADLINE_S) as client:
             registry = RegistryClient(client, self.history, f"client-{number}")
             while not self._stop.is_set():
@@ -109,14 +112,16 @@ class RegistryLoad:
 
     async def _operation(self, registry: RegistryClient, chance: random.Random, own: list[str]) -> Values | None:
         """One operation; its result if it was acknowledged."""
-        client, kind = registry.client, chance.choices(self._kinds, [KINDS[kind] for kind in self._kinds])[0]
+        client = registry.client
+        kind = chance.choices(self._kinds, [KINDS[kind] for kind in self._kinds])[0]
         if kind == "allocate":
             return await registry.noted(kind, {}, _allocate(client, chance.randint(1, 5)))
         if kind == "create" or not own:
             own.append(new_uuid(chance))
             return await registry.noted("create", {"uuid": own[-1]}, _create(client, own[-1]))
         if kind == "update":
-            one, changes = chance.choice(own), {"name": f"name-{chance.getrandbits(32)}"}
+            one = chance.choice(own)
+            changes = {"name": f"name-{chance.getrandbits(32)}"}
             return await registry.noted(kind, {"uuid": one, "set": changes}, _update(client, one, changes))
         one = own.pop(chance.randrange(len(own)))
         return await registry.noted(kind, {"uuid": one}, _delete(client, one))

@@ -62,10 +62,16 @@ class _Server:
     """One client with a rule of its own name, and its present server. `backups` are not deleted, the oldest first."""
 
     def __init__(self, site: Site, seen: _Seen, name: str, delays: Sequence[int | None], end: str) -> None:
-        self._site, self._seen, self._name, self._delays, self.end = site, seen, name, delays, end
-        self._target, self._home = site.cluster.gateways[0], site.cluster.gateways[-1]
+        self._site = site
+        self._seen = seen
+        self._name = name
+        self._delays = delays
+        self.end = end
+        self._target = site.cluster.gateways[0]
+        self._home = site.cluster.gateways[-1]
         self._chance = site.chance(name)
-        self.id, self.backups = new_uuid(self._chance), list[str]()
+        self.id = new_uuid(self._chance)
+        self.backups = list[str]()
         self.given_up: dict[str, str] = {}  # the last backup by server
 
     @property
@@ -91,17 +97,16 @@ class _Server:
 
     async def set_rule(self, keep_s: int | None) -> None:
         """Wait for as long as the registry is away. All attempts have one key, so none outlasts a later change."""
-        cluster, history = self._site.cluster, self._site.history
+        cluster = self._site.cluster
+        history = self._site.history
         rule: Rule = {
             "properties": {"image_type": "backup", "backup_type": self._name},
             "keep_s": keep_s or 0,
             "from_zones": [cluster.zone_of(self._home)],
             "to_zones": [cluster.zone_of(self._target)],
         }
-        operation, key = (
-            history.invoke(self._name, SET_RULE, rule=self._name, keep_s=keep_s or 0),
-            new_uuid(self._chance),
-        )
+        operation = history.invoke(self._name, SET_RULE, rule=self._name, keep_s=keep_s or 0)
+        key = new_uuid(self._chance)
         async with self._site.client() as registry:
             while True:
                 try:
@@ -115,7 +120,8 @@ class _Server:
     async def back_up(self) -> None:
         """Nova's steps. The user also deletes the earlier backups that have left the rotation."""
         async with self._at_home() as nova:
-            one, data = await self._create(nova), backup_data(self._chance)
+            one = await self._create(nova)
+            data = backup_data(self._chance)
             self._seen.backups[hashlib.sha512(data).hexdigest()] = one
             await nova.upload(self._name, one, data)
             self.backups.append(one)
@@ -132,8 +138,11 @@ class _Server:
 
     async def _tamper(self) -> None:
         """Try once, in either zone, to remove the newest backup's copy or a property, or to copy it without a rule."""
-        cluster, chance, one = self._site.cluster, self._chance, self.backups[-1]
-        store, image = cluster.zone_of(self._target), f"/v2/images/{one}"
+        cluster = self._site.cluster
+        chance = self._chance
+        one = self.backups[-1]
+        store = cluster.zone_of(self._target)
+        image = f"/v2/images/{one}"
         patch = json.dumps([{"op": "remove", "path": f"/{chance.choice(_PROPERTIES)}"}])
         copy = {"method": {"name": "copy-image"}, "stores": [store]}
         attempts: list[tuple[str, str, str, Values]] = [
@@ -157,13 +166,15 @@ class _Server:
             for one in self.backups:
                 await nova.delete(self._name, one, headers={"X-Auth-Token": self._any_token(self._home)})
         self.given_up[self.id] = self.backups[-1]
-        self.id, self.backups = new_uuid(self._chance), []
+        self.id = new_uuid(self._chance)
+        self.backups = []
         if len(self._delays) > 1:
             await self.protect()
 
     async def restore(self, planned: dict[str, str]) -> None:
         """Read the backup that the planner chooses, as its owner; and again after the operator has undeleted it."""
-        cluster, backup = self._site.cluster, planned.get(self.id)
+        cluster = self._site.cluster
+        backup = planned.get(self.id)
         if backup is None:
             return
         await self._read(backup, BY_UUID, backup)
@@ -221,7 +232,8 @@ class Servers(Workload):
         """Give up some safe servers, and wait for the removal of all that were given up."""
         if not self._servers:
             return
-        seen, short_lived = self._seen, self._with_end(_SHORT_LIVED)
+        seen = self._seen
+        short_lived = self._with_end(_SHORT_LIVED)
         async with self._sampled(site):
             await self._make_safe(self._servers)
             await _all(server.give_up() for server in short_lived)
@@ -238,8 +250,10 @@ class Servers(Workload):
         """No more data cross the link, servers rotate, the target restarts, and the home zone ends for good."""
         if not self._servers:
             return
-        cluster, (target, *_, home) = site.cluster, site.cluster.gateways
-        zone, data_link = cluster.zone_of(home), f"interzone-{home}"
+        cluster = site.cluster
+        (target, *_, home) = site.cluster.gateways
+        zone = cluster.zone_of(home)
+        data_link = f"interzone-{home}"
         to_registry = [link for link in cluster.wiring.links_of_zone(zone) if link.startswith("registry-")]
         async with self._sampled(site):
             await asyncio.to_thread(cluster.links.cut, data_link)
@@ -262,9 +276,13 @@ class Servers(Workload):
 
     async def _plan(self, site: Site) -> dict[str, str]:
         """By server, the backup that `zonegw server restore` chooses in the target."""
-        cluster, (target, *_, home) = site.cluster, site.cluster.gateways
-        wanted, here = plan.Wanted(cluster.zone_of(home)), cluster.zone_of(target)
-        operation, rows, query = site.history.invoke(self.name, PLAN), [], {"zone": wanted.zone}
+        cluster = site.cluster
+        (target, *_, home) = site.cluster.gateways
+        wanted = plan.Wanted(cluster.zone_of(home))
+        here = cluster.zone_of(target)
+        operation = site.history.invoke(self.name, PLAN)
+        rows = []
+        query = {"zone": wanted.zone}
         admin = {"X-Auth-Token": cluster.wiring.admin_token(target)}
         async with ImagesApi(cluster.zones[here]) as api:
             while query:
@@ -319,7 +337,8 @@ class Servers(Workload):
 
     async def _sample_disks(self, site: Site) -> None:
         """It reads twice: one reading could miss both a backup that arrives and the one that it replaces."""
-        wiring, seen = site.cluster.wiring, self._seen
+        wiring = site.cluster.wiring
+        seen = self._seen
         directories = [wiring.gateway_dir(one) / "data" for one in wiring.processes_of(site.cluster.gateways[0])] * 2
         operation = site.history.invoke("servers-disks", DISKS)
         found = await asyncio.to_thread(lambda: {sha for one in directories for sha in disks.checksums(one).values()})

@@ -26,8 +26,10 @@ class Sharing(Workload):
         return [self._client(site, home, gateways[place - 1]) for place, home in enumerate(gateways)]
 
     async def _client(self, site: Site, home: str, other: str) -> None:
-        process, tokens = f"sharing-{home}", site.cluster.guest_tokens
-        chance, images = site.chance(process), list[str]()
+        process = f"sharing-{home}"
+        tokens = site.cluster.guest_tokens
+        chance = site.chance(process)
+        images = list[str]()
         async with (
             ZoneClient(site.cluster, home, site.history, process) as owner,
             ZoneClient(site.cluster, home, site.history, f"{process}-guest", token=tokens[home]) as guest,
@@ -41,7 +43,8 @@ class Sharing(Workload):
 
     async def _step(self, owner: ZoneClient, guest: ZoneClient, chance: random.Random, images: list[str]) -> None:
         """Mostly reads. An image is shared once, later unshared, and then not used again."""
-        one, drawn = chance.choice(images), chance.random()
+        one = chance.choice(images)
+        drawn = chance.random()
         if drawn < 0.15 and one not in self._shared:
             self._shared.add(one)
             member = {"member": GUEST_PROJECT}

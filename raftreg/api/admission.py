@@ -36,11 +36,14 @@ class RegistryAdmission(Admission):
 
     def __init__(self, context: Context, forwarder: Forwarder, answers: Answers) -> None:
         super().__init__("registry", answers, context.metrics.requests, reads=_CHANGE_NOTHING)
-        self._context, self._forwarder = context, forwarder
+        self._context = context
+        self._forwarder = forwarder
         self._running = Shares(context.limits.requests_max)
 
     async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
-        context, connections, protocol = self._context, self._connections, request.protocol
+        context = self._context
+        connections = self._connections
+        protocol = request.protocol
         if not context.config.api_tls:  # only this machine's operators reach it
             connections.identified(protocol, "local")
         if is_read := request.method in _NO_FORWARD:  # writes wait for a commit, which they should share
@@ -83,7 +86,8 @@ class RegistryAdmission(Admission):
         A write that finds no leader was surely not applied: it is tried again with the next leader, until the
         wait that began at its arrival is over.
         """
-        leadership, forwarder = self._context.leadership, self._forwarder
+        leadership = self._context.leadership
+        forwarder = self._forwarder
         hopped = wire.HEADER_HOP in request.headers
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
         until = NO_PATIENCE if hopped else leadership.patience()

@@ -67,7 +67,8 @@ def build_app(
     The caller runs `context.leases.run()` as a task and calls `context.feed.notify` when something was applied. The
     application closes the feed when it shuts down.
     """
-    config, holder = context.config, context.holder
+    config = context.config
+    holder = context.holder
     forwarder = Forwarder(context, holder.api_client_context(observers=False) if config.api_tls else None)
     app = RegistryAdmission(context, forwarder, answers).application(body_max_bytes=config.limits.body_bytes_max)
     distribution = Distribution(context)

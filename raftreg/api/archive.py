@@ -22,7 +22,8 @@ class Archive:
     """Handler of /registry/v1/archive/{file}, which concerns this peer only."""
 
     def __init__(self, context: Context, keeper: ArchiveKeeper) -> None:
-        self._context, self._keeper = context, keeper
+        self._context = context
+        self._keeper = keeper
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get(f"{wire.PREFIX}/archive/{{file}}", self.read, allow_head=False)]
@@ -30,9 +31,11 @@ class Archive:
     async def read(self, request: web.Request) -> web.Response:
         """{"data": a piece from `offset` on, or the record of image `number`}. Without both, the file is verified."""
         name = request.match_info["file"]
-        offset, number = number_parameter(request.query, "offset"), number_parameter(request.query, "number")
+        offset = number_parameter(request.query, "offset")
+        number = number_parameter(request.query, "number")
         serial = number_parameter({"serial": name.partition("-")[0]}, "serial")
-        file, data = archived.get_file(self._context.reads.view(), serial), None
+        file = archived.get_file(self._context.reads.view(), serial)
+        data = None
         if file is not None and file.name == name:
             if number is not None:
                 data = await self._keeper.own_record(file, number)

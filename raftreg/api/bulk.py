@@ -62,7 +62,9 @@ class Bulk(Handlers):
         view = await context.view(request)
         if queries.level(view) < ZONE_LEVEL:
             raise errors.Conflict(f"a selection needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
-        as_msgpack, rows, size = wants_msgpack(request), [], 0
+        as_msgpack = wants_msgpack(request)
+        rows = []
+        size = 0
         rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
         rows_max = _rows_max(request, PAGE_IMAGES_MAX)
         for place, key in _keys(view, parts):

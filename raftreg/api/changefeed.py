@@ -42,7 +42,8 @@ Write = Callable[[bytes], Awaitable[None]]
 _WOKEN_AT_ONCE = 32
 # How late a heartbeat may be.
 _TICK_S = 0.1
-_LATEST_BYTES_MAX, _LATEST_MAX = 131_072, 128
+_LATEST_BYTES_MAX = 131_072
+_LATEST_MAX = 128
 # Chunks in one loop iteration for consumers that lag. After an outage, thousands do.
 _CATCHING_UP_AT_ONCE = 8
 
@@ -88,7 +89,8 @@ class _Encoded:
 
     def __init__(self, bytes_max: int) -> None:
         self._changes: OrderedDict[int, _Change] = OrderedDict()
-        self._bytes_max, self._bytes = bytes_max, 0
+        self._bytes_max = bytes_max
+        self._bytes = 0
 
     def get(self, revision: int) -> _Change | None:
         return self._changes.get(revision)
@@ -106,7 +108,9 @@ class Feed:
     """All feed consumers of one peer. The peer calls `notify` when entries were applied."""
 
     def __init__(self, reads: FeedReads, *, epoch: int, limits: Limits) -> None:
-        self._reads, self._epoch, self._limits = reads, epoch, limits
+        self._reads = reads
+        self._epoch = epoch
+        self._limits = limits
         self._consumers: set[_Consumer] = set()
         self._prompt: set[_Consumer] = set()  # the others are quiet: they get changes with their heartbeats
         self._places = Shares(limits.feed_consumers_max)
@@ -169,7 +173,8 @@ class Feed:
     def check(self, after: Cursor) -> None:
         """Raise WrongEpoch or Compacted if the changes after this cursor are not stored."""
         view = self._reads.view()
-        floor, here = queries.compaction_floor(view), Cursor(self._epoch, queries.revision(view))
+        floor = queries.compaction_floor(view)
+        here = Cursor(self._epoch, queries.revision(view))
         details: dict[str, Any] = {"floor": floor, "epoch": self._epoch, "cursor": str(here)}
         if after.epoch != self._epoch:
             raise errors.WrongEpoch(
@@ -261,9 +266,13 @@ class Feed:
 
     def _chunk(self, after: int, as_msgpack: bool, wanted: FeedFilter) -> tuple[list[tuple[_Change, bytes]], int]:
         """Return the change of each next revision with the consumer's part of it, and the last revision."""
-        cache, limits, newest = self._encoded[as_msgpack], self._limits, self.newest
+        cache = self._encoded[as_msgpack]
+        limits = self._limits
+        newest = self.newest
         rows: list[tuple[_Change, bytes]] = []
-        size, revision, end = 0, after, min(newest, after + limits.feed_chunk_rows)
+        size = 0
+        revision = after
+        end = min(newest, after + limits.feed_chunk_rows)
         while revision < end and size < limits.feed_chunk_bytes:
             change = cache.get(revision + 1)
             if change is None:
@@ -274,7 +283,8 @@ class Feed:
                 revision = changes[-1][0] if changes else newest
                 break
             rows.append((change, change.part(wanted)))
-            size, revision = size + len(rows[-1][1]), revision + 1
+            size = size + len(rows[-1][1])
+            revision = revision + 1
         return rows, revision
 
     def _read(self, after: int, rows_max: int, bytes_max: int, as_msgpack: bool) -> list[tuple[int, _Change]]:
@@ -330,12 +340,18 @@ class _Consumer:
 
     def __init__(self, feed: Feed, revision: int, as_msgpack: bool, wanted: FeedFilter, own: str | None) -> None:
         self._own = own
-        self._feed, self._revision, self._as_msgpack, self._wanted = feed, revision, as_msgpack, wanted
-        self.wakeup, self.heartbeat_due = asyncio.Event(), 0.0
+        self._feed = feed
+        self._revision = revision
+        self._as_msgpack = as_msgpack
+        self._wanted = wanted
+        self.wakeup = asyncio.Event()
+        self.heartbeat_due = 0.0
 
     async def run(self, write: Write, heartbeat_s: float, *, compresses: bool) -> None:
         """Send changes, then wait for more. Heartbeats are sent at least every `heartbeat_s`."""
-        feed, as_msgpack, behind = self._feed, self._as_msgpack, True
+        feed = self._feed
+        as_msgpack = self._as_msgpack
+        behind = True
         while not feed.closing:
             self.wakeup.clear()
             data, self._revision = feed.chunk(self._revision, as_msgpack=as_msgpack, wanted=self._wanted, own=self._own)

@@ -91,7 +91,8 @@ class Changes(Handlers):
 
         The filters `kind`, `tenant` and `visibility` may be repeated. Cursors advance over changes that are not sent.
         """
-        context, limits = self._context, self._context.limits
+        context = self._context
+        limits = self._context.limits
         refuse_unknown(request.query, _FOLLOW_PARAMETERS)
         after = request.query.get("after")
         if after is None:
@@ -144,13 +145,15 @@ class Changes(Handlers):
         gets the images that the old one did not include. It then follows the feed with the new filter from the cursor
         that it had.
         """
-        context, limits = self._context, self._context.limits
+        context = self._context
+        limits = self._context.limits
         query = request.query
         refuse_unknown(query, _BOOTSTRAP_PARAMETERS)
         limit = number_parameter(query, "limit")
         rows_max = max(1, min(limits.page_rows_max if limit is None else limit, limits.page_rows_max))
         after = number_parameter(query, "after")
-        wanted, known = self._filter(request), self._filter(request, "known_")
+        wanted = self._filter(request)
+        known = self._filter(request, "known_")
         view = await context.view(request)
 
         def is_wanted(image: Image) -> bool:

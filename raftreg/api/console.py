@@ -63,7 +63,9 @@ class Console:
     """
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages | None]) -> None:
-        self._context, self._tls, self._base_images = context, tls, base_images
+        self._context = context
+        self._tls = tls
+        self._base_images = base_images
         self._overview: Overview | None = None
         self._servers = ServerSummary(context.reads.view, context.now_us)
 
@@ -88,7 +90,8 @@ class Console:
 
     async def activity(self, request: web.Request) -> web.Response:
         """Servers, zones, rules and the latest changes. Only the leader has the heartbeats."""
-        context, servers = self._context, self._servers.document()
+        context = self._context
+        servers = self._servers.document()
         view = context.reads.view()
         counts = queries.counts(view)
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
@@ -146,7 +149,8 @@ def _base_images(counted: BaseImages | None) -> Document | None:
     """Return the sums of the report on distribution, and the newest images that need attention."""
     if counted is None:
         return None
-    report, images = counted.report, counted.report["images"]
+    report = counted.report
+    images = counted.report["images"]
     return {
         "time": counted.time_us,
         "images": len(images),

@@ -412,7 +412,8 @@ class Context:
 
     async def view(self, request: web.Request) -> View:
         """Return the state, as fresh as the request asks for. Use it before the next await only."""
-        consistency, staleness = "linearizable", None
+        consistency = "linearizable"
+        staleness = None
         if request.rel_url.raw_query_string:
             consistency = request.query.get("consistency", consistency)
             if consistency not in ("linearizable", "bounded", "stale"):
@@ -550,9 +551,11 @@ def fill_page(
     time: each read may have to look at many others.
     """
     rows: list[bytes] = []
-    size, step = 0, _PAGE_STEP_ROWS
+    size = 0
+    step = _PAGE_STEP_ROWS
     while len(rows) < rows_max:
-        count, step = min(rows_max - len(rows), step), 4 * step
+        count = min(rows_max - len(rows), step)
+        step = 4 * step
         images, following = read(marker, count)
         for image in images:
             rows.append(wire.encode(image, as_msgpack=as_msgpack))

@@ -95,7 +95,8 @@ class Deletions(Handlers):
 
     async def confirm(self, request: web.Request) -> web.Response:
         """{"confirmed": for how many of these images the zone was still listed as a holder}. May be repeated."""
-        context, zone = self._context, request.match_info["zone"]
+        context = self._context
+        zone = request.match_info["zone"]
         numbers = (await context.body(request, ConfirmationBody)).numbers
         if not 0 < len(numbers) <= CONFIRMATIONS_MAX:
             raise errors.TooLarge(f"one request confirms 1 to {CONFIRMATIONS_MAX} deletions, not {len(numbers)}")
@@ -104,7 +105,8 @@ class Deletions(Handlers):
 
     async def standings(self, request: web.Request) -> web.Response:
         """{"copies": the standing of each of the zone's copies, in order, "epoch"}"""
-        context, zone = self._context, request.match_info["zone"][:NAME_CHARS_MAX]
+        context = self._context
+        zone = request.match_info["zone"][:NAME_CHARS_MAX]
         copies = (await context.body(request, StandingsBody)).copies
         try:
             check_copies(copies, "copies")

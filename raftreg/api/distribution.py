@@ -58,7 +58,8 @@ class Distribution(Handlers):
 
     async def report(self, request: web.Request) -> web.Response:
         """A `DistributionReport`. All reports together take at most half of the peer's time."""
-        context, query = self._context, await self._query(request)
+        context = self._context
+        query = await self._query(request)
         async with self._reporting:
             steps = distribution.report(context.reads.view, context.now_us(), query)
             while request.transport is not None:
@@ -74,8 +75,10 @@ class Distribution(Handlers):
 
     async def _query(self, request: web.Request) -> distribution.Query:
         refuse_unknown(request.query, ("image", "zone", "names", "consistency", "max_staleness"))
-        images, zones = request.query.getall("image", []), request.query.getall("zone", [])
-        names, view = number_parameter(request.query, "names"), await self._context.view(request)
+        images = request.query.getall("image", [])
+        zones = request.query.getall("zone", [])
+        names = number_parameter(request.query, "names")
+        view = await self._context.view(request)
         if (level := queries.level(view)) < LEVEL:
             raise errors.LevelNotInForce(
                 f"zones report their base images from feature level {LEVEL} on, and {level} is in force: run "
@@ -96,8 +99,10 @@ class Distribution(Handlers):
 
     async def report_holdings(self, request: web.Request) -> web.Response:
         """{"changed"}. Every zone sends it when it connects, so the same holdings cost no command."""
-        context, zone = self._context, request.match_info["zone"]
-        body, view = await context.body(request, HoldingsBody), await context.view(request)
+        context = self._context
+        zone = request.match_info["zone"]
+        body = await context.body(request, HoldingsBody)
+        view = await context.view(request)
         if holdings.read(view, zone[: IDENTIFIER_CHARS_MAX + 1]) == body.holdings | {"epoch": context.epoch}:
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "report_holdings", "zone": zone, "holdings": body.holdings})

@@ -22,15 +22,18 @@ async def drain(runner: web.AppRunner, context: Context) -> None:
     Changefeeds and WebSockets end at once: their callers resume at another peer.
     """
     clock = asyncio.get_running_loop().time
-    limits, began = context.limits, clock()
+    limits = context.limits
+    began = clock()
     context.stop()
     for site in list(runner.sites):
         await site.stop()
     await asyncio.sleep(limits.drain_handshakes_s)
-    seen, quiet_since = context.served, began
+    seen = context.served
+    quiet_since = began
     while _connections(runner) and clock() - began < limits.drain_max_s:
         if context.running or context.served != seen:
-            seen, quiet_since = context.served, clock()
+            seen = context.served
+            quiet_since = clock()
         elif clock() - quiet_since >= limits.drain_quiet_s:
             return
         await asyncio.sleep(_POLL_S)

@@ -25,7 +25,8 @@ from raftreg.service.causes import cause_of
 from raftreg.wan.outgoing import HttpConnector
 
 # In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
-_GATHERED, _GATHER_S = ("/operations", "/deletions"), 0.1
+_GATHERED = ("/operations", "/deletions")
+_GATHER_S = 0.1
 _REQUEST_HEADERS = (
     "Content-Type",
     "Accept",
@@ -86,7 +87,8 @@ class Forwarder:
     """The HTTP client for other peers. Create it in a running event loop, and `close` it."""
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
-        self._context, self._tls = context, tls
+        self._context = context
+        self._tls = tls
         self._session: aiohttp.ClientSession | None = None
         self._waits: dict[asyncio.Timeout, tuple[str, float | None]] = {}
         context.leadership.on_change(self._shorten_waits)
@@ -127,7 +129,8 @@ class Forwarder:
         return self._context.answer(request, not_leader.to_wire(), 307, location)
 
     async def _forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
-        leader, url = not_leader.leader or "", self._url(request, not_leader)
+        leader = not_leader.leader or ""
+        url = self._url(request, not_leader)
         deadline_s = self._context.deadline_s(request)
         body = await self._context.read_body(request)
         note(request, forwarded_to=leader)

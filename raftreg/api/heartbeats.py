@@ -47,7 +47,8 @@ class Heartbeats:
     """Handlers of /registry/v1/zones/{zone}/heartbeat and heartbeats."""
 
     def __init__(self, context: Context, own: relay.Relay) -> None:
-        self._context, self._relay = context, own
+        self._context = context
+        self._relay = own
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/heartbeat"
@@ -109,7 +110,8 @@ class Heartbeats:
         return socket
 
     async def _answer_all(self, request: web.Request, socket: web.WebSocketResponse) -> None:
-        context, zone = self._context, request.match_info["zone"]
+        context = self._context
+        zone = request.match_info["zone"]
         while not context.stopping:
             async with asyncio.timeout(context.limits.connection_idle_max_s):
                 message = await socket.receive()

@@ -36,7 +36,8 @@ _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
 _NUMBER_MAX = 2**53 - 1
 # Of the answers with one image that are kept: about 10 MB at most.
-_SHOWN_MAX, _SHOWN_ROW_BYTES_MAX = 1024, 2048
+_SHOWN_MAX = 1024
+_SHOWN_ROW_BYTES_MAX = 2048
 
 _BATCH_OPS = ("create_image", "update_image", "delete_image", "allocate_ids")
 _NUMBERS_FILTERED = ("size", "min_disk", "min_ram", *(f"{name}_{end}" for name in BETWEEN for end in ("min", "max")))
@@ -87,10 +88,12 @@ class Images:
     """Handlers of /registry/v1/images and /registry/v1/batch."""
 
     def __init__(self, context: Context, archive: Archive) -> None:
-        self._context, self._archive = context, archive
+        self._context = context
+        self._archive = archive
 
     def routes(self) -> list[web.RouteDef]:
-        images, image = f"{wire.PREFIX}/images", f"{wire.PREFIX}/images/{{image}}"
+        images = f"{wire.PREFIX}/images"
+        image = f"{wire.PREFIX}/images/{{image}}"
         return [
             web.post(images, self.create),
             web.get(images, self.list, allow_head=False),
@@ -124,7 +127,8 @@ class Images:
 
     async def history(self, request: web.Request) -> web.Response:
         """{"number", "uuid", "is_kept", "acts", "next": the `after` of the next page, or null}"""
-        ref, after = reference(request), number_parameter(request.query, "after") or 0
+        ref = reference(request)
+        after = number_parameter(request.query, "after") or 0
         view = await self._context.view(request)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):

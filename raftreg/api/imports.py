@@ -34,7 +34,9 @@ class Imports(Handlers):
 
     async def unfinished(self, request: web.Request) -> web.Response:
         """{"imports": [...], "next": the `after` of the next page, or null}"""
-        context, zone, after = self._context, request.match_info["zone"], request.query.get("after")
+        context = self._context
+        zone = request.match_info["zone"]
+        after = request.query.get("after")
         refuse_unknown(request.query, ("after", "limit", "consistency", "max_staleness"))
         try:
             identifier(zone, "the zone")

@@ -24,7 +24,9 @@ class Integrity:
     """Handlers of /registry/v1/digest and scrub. Both concern this peer only and are never forwarded."""
 
     def __init__(self, context: Context, checks: StateChecks, archive: ArchiveKeeper) -> None:
-        self._context, self._checks, self._archive = context, checks, archive
+        self._context = context
+        self._checks = checks
+        self._archive = archive
 
     def routes(self) -> list[web.RouteDef]:
         return [

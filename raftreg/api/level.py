@@ -30,7 +30,8 @@ class Level:
     """Handlers of /registry/v1/level."""
 
     def __init__(self, context: Context, levels: Raising) -> None:
-        self._context, self._levels = context, levels
+        self._context = context
+        self._levels = levels
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post(f"{wire.PREFIX}/level/raise", self.raise_)]

@@ -28,7 +28,8 @@ class Metadefs(Handlers):
     """Handlers of /registry/v1/metadefs."""
 
     def routes(self) -> list[web.RouteDef]:
-        metadefs, metadef = f"{wire.PREFIX}/metadefs", f"{wire.PREFIX}/metadefs/{{namespace:[^/]+}}"
+        metadefs = f"{wire.PREFIX}/metadefs"
+        metadef = f"{wire.PREFIX}/metadefs/{{namespace:[^/]+}}"
         return [
             web.get(metadefs, self.list, allow_head=False),
             web.get(metadef, self.show, allow_head=False),
@@ -38,7 +39,8 @@ class Metadefs(Handlers):
 
     async def list(self, request: web.Request) -> web.Response:
         """{"metadefs": {namespace: metadef}, "next": the `after` of the next page, or null}"""
-        rows_max, after = min(self._context.page_rows(request), PAGE_ROWS_MAX), request.query.get("after")
+        rows_max = min(self._context.page_rows(request), PAGE_ROWS_MAX)
+        after = request.query.get("after")
         if after is not None:
             _check(after)
         view = await self._context.view(request)

@@ -94,7 +94,8 @@ def of_status(status: Document) -> Iterator[Metric]:
 
 
 def _of_consensus(status: Document) -> Iterator[Metric]:
-    voters, peers = status["voters"]["names"], status["peers"]
+    voters = status["voters"]["names"]
+    peers = status["peers"]
     yield from named(
         ("has_leader", "1 while this peer knows a leader.", status["leader"] is not None),
         ("is_leader", "1 while this peer is the leader.", status["leader"] == status["name"]),
@@ -127,7 +128,8 @@ def _of_clocks(clock: Document) -> Iterator[Metric]:
 
 
 def _of_integrity(integrity: Document) -> Iterator[Metric]:
-    digests, scrub = integrity["digest"], integrity["scrub"]
+    digests = integrity["digest"]
+    scrub = integrity["scrub"]
     progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
     return named(
         ("damage_found", "1 if this peer has found corruption in its data.", integrity["damage"] is not None),
@@ -219,7 +221,8 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     text = "Age of the oldest recovery point (RPO) among this zone's servers; NaN: none has a copy in another zone."
     oldest = {zone: own["oldest_s"] for zone, own in zones.items()}
     yield readings("raftreg_servers_oldest_copy_seconds", text, "zone", oldest)
-    ages, from_h = {}, 0
+    ages = {}
+    from_h = 0
     for one in sums["ages"] if sums else ():
         to_h = (one["max_s"] or 0) // 3600
         ages[f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"], from_h = one["servers"], to_h
@@ -230,7 +233,8 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
 def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
     """The metrics of `raftreg.peer.census.count_base_images`."""
     images, owed = (counted.report["images"], list(counted.report["owed"].items())) if counted else ([], [])
-    complete, left_out = sum(image["complete"] for image in images), counted.report["left_out"] if counted else 0
+    complete = sum(image["complete"] for image in images)
+    left_out = counted.report["left_out"] if counted else 0
     states = {"complete": complete, "incomplete": len(images) - complete, "left_out": left_out}
     text = "Base images that all zones have (complete), that some lack, and that are beyond the report's limit."
     yield readings("raftreg_base_images", text, "state", states if counted else {})

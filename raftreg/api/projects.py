@@ -22,7 +22,8 @@ class Projects(Handlers):
     """Handlers of /registry/v1/projects."""
 
     def routes(self) -> list[web.RouteDef]:
-        projects, project = f"{wire.PREFIX}/projects", f"{wire.PREFIX}/projects/{{project:[^/]+}}"
+        projects = f"{wire.PREFIX}/projects"
+        project = f"{wire.PREFIX}/projects/{{project:[^/]+}}"
         return [
             web.get(projects, self.list, allow_head=False),
             web.get(project, self.show, allow_head=False),

@@ -55,7 +55,8 @@ class Relay:
     """`tls` has this peer's own certificate. It holds at most one heartbeat for each registered gateway."""
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
-        self._context, self._tls = context, tls
+        self._context = context
+        self._tls = tls
         self._lease_s = context.limits.zone_lease_s
         self._pending: dict[tuple[str, str], tuple[float, int, ZoneReport | None]] = {}
         self._undelivered_since: float | None = None
@@ -69,7 +70,8 @@ class Relay:
     def heartbeat(self, zone: str, gateway: str, level: int, report: ZoneReport | None) -> dict[str, Any]:
         """Return the lease. Raises NoQuorum if this peer's state is too old, Unavailable if only another peer can renew
         the lease, and what `LeaseKeeper.admit` raises."""
-        context, now = self._context, time.monotonic()
+        context = self._context
+        now = time.monotonic()
         staleness_s = context.reads.freshness()["staleness_s"]
         pause_s = cloud_size.pause_s(context.leases.zone_count(), self._lease_s)
         if staleness_s is None or staleness_s > STALENESS_MAX_S + pause_s:
@@ -103,7 +105,8 @@ class Relay:
                 self._problem = str(error) or "another peer leads now"
             else:
                 self._undelivered_since = began if self._pending else None
-                self._has_delivered, self._problem = True, None
+                self._has_delivered = True
+                self._problem = None
 
     async def _send(self, beats: list[Beat]) -> None:
         leader = await self._context.leadership.known()

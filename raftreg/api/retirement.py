@@ -29,9 +29,11 @@ class Retirement(Handlers):
 
     async def report(self, request: web.Request) -> web.Response:
         """{"zone", "rehomed", "copies_removed", "lost", "next"} for a part of the images. It changes nothing."""
-        query, zone = request.query, request.match_info["zone"]
+        query = request.query
+        zone = request.match_info["zone"]
         refuse_unknown(query, ("new_home", "first", "consistency", "max_staleness"))
-        new_home, first = query.get("new_home", ""), number_parameter(query, "first") or 1
+        new_home = query.get("new_home", "")
+        first = number_parameter(query, "first") or 1
         try:
             identifier(zone, "the zone")
             identifier(new_home, "new_home")

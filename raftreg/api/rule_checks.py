@@ -21,8 +21,10 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
     """Return warnings about the rule's store. If `refuse`, raise Conflict for a target that is known to lack it."""
     if "store" not in rule:
         return []
-    store, zones = rule["store"], leases.zones.rows()
-    lacking, unknown = [], []
+    store = rule["store"]
+    zones = leases.zones.rows()
+    lacking = []
+    unknown = []
     for zone in _targets(zones, rule):
         _, report = leases.heard(zone)
         if report is None or not report.stores or not zones[zone]["live"]:
@@ -68,7 +70,8 @@ def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
 def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[str]:
     """Return a warning for each retired zone. Raises what apply would: for an unknown zone, and if `refuse` for a
     retired target."""
-    warnings, targets = [], rule.get("to_zones", [])
+    warnings = []
+    targets = rule.get("to_zones", [])
     for name in dict.fromkeys((*rule.get("from_zones", ()), *targets)):
         if name not in zones:
             advice = f"did you mean {near}?" if (near := nearest(name, zones)) else "`raftreg zone list` has all zones"

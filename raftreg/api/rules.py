@@ -42,7 +42,9 @@ class Rules(Handlers):
 
     async def missing(self, request: web.Request) -> web.Response:
         """{"images", "next": the `after` of the next page, or null}"""
-        context, name, after = self._context, request.match_info["rule"], request.query.get("after", "")
+        context = self._context
+        name = request.match_info["rule"]
+        after = request.query.get("after", "")
         if not re.fullmatch("([0-9a-f]{32})?", after):
             raise errors.BadRequest("after must be the `next` of the page before")
         rows_max = context.page_rows(request)
@@ -54,9 +56,11 @@ class Rules(Handlers):
 
     async def replace(self, request: web.Request) -> web.Response:
         """Create or replace the rule. Repeating it changes nothing. The answer has `warnings`."""
-        context, name = self._context, request.match_info["rule"]
+        context = self._context
+        name = request.match_info["rule"]
         body = await context.body(request, RuleBody)
-        command, rule = {"op": "set_rule", "name": name, "rule": body.rule}, cast(Rule, body.rule)
+        command = {"op": "set_rule", "name": name, "rule": body.rule}
+        rule = cast(Rule, body.rule)
         try:
             valid = commands.validate(command)
         except commands.Invalid as invalid:
@@ -65,7 +69,8 @@ class Rules(Handlers):
         if (leader := await context.leadership.known(PATIENCE.get())) != context.peer_name:
             raise errors.NotLeader(leader)
         view = await context.view(request)
-        rules, zones = replication.rules_of(view), context.leases.zones.rows()
+        rules = replication.rules_of(view)
+        zones = context.leases.zones.rows()
         # A repetition is never refused: the rule is in force.
         is_new = rules.get(name) != rule
         if is_new:

@@ -55,7 +55,8 @@ class Servers(Handlers):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._turn, self._next_at = asyncio.Lock(), 0.0
+        self._turn = asyncio.Lock()
+        self._next_at = 0.0
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -81,7 +82,8 @@ class Servers(Handlers):
 
     async def list(self, request: web.Request) -> web.Response:
         """{"servers", "sums" of all that are selected, "next": the `after` of the next page, or null}"""
-        context, query = self._context, request.query
+        context = self._context
+        query = request.query
         refuse_unknown(query, ("zone", "state", "only_in", "after", "limit", *_OF_READS))
         wanted = Selection(
             query.getall("zone", []), query.get("project"), query.getall("state", []), query.get("only_in")
@@ -111,7 +113,8 @@ class Servers(Handlers):
 
     async def show(self, request: web.Request) -> web.Response:
         """{"servers": those with this ID, each with its backups}"""
-        context, server = self._context, request.match_info["server"]
+        context = self._context
+        server = request.match_info["server"]
         refuse_unknown(request.query, _OF_READS)
         report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
@@ -137,15 +140,19 @@ class Servers(Handlers):
 
     async def kept(self, request: web.Request) -> web.Response:
         """{"images": deleted ones of which the zone keeps a copy by rule, "next"}"""
-        context, after = self._context, number_parameter(request.query, "after") or 0
-        rows_max, zone = context.page_rows(request), request.match_info["zone"][:255]
+        context = self._context
+        after = number_parameter(request.query, "after") or 0
+        rows_max = context.page_rows(request)
+        zone = request.match_info["zone"][:255]
         images, following = kept.page(await context.view(request), zone, after, rows_max)
         return context.answer(request, {"images": images, "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:
         """{"changed"}. Every gateway sends it when it connects, so the same doubts cost no command."""
-        context, zone = self._context, request.match_info["zone"]
-        body, view = await context.body(request, DoubtsBody), await self._view(request)
+        context = self._context
+        zone = request.match_info["zone"]
+        body = await context.body(request, DoubtsBody)
+        view = await self._view(request)
         if (body.doubts, body.verified or {}) == (rows.doubts_of(view, zone[:255]), rows.verified_in(view, zone[:255])):
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         verified = {"verified": body.verified} if body.verified else {}
@@ -160,8 +167,10 @@ class Servers(Handlers):
     async def set_places(self, request: web.Request) -> web.Response:
         """{"zones": the places of this zone, of all that share one, and of the `others`}. Gateways repeat
         it regularly, so the same places cost no command."""
-        context, zone = self._context, request.match_info["zone"]
-        body, view = await context.body(request, PlacesBody), await self._view(request)
+        context = self._context
+        zone = request.match_info["zone"]
+        body = await context.body(request, PlacesBody)
+        view = await self._view(request)
         old = places.places_of(view, zone[:255])
         if not old or old != places.updated(old, body.places, STORES_MAX):
             await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})

@@ -55,7 +55,8 @@ class Voters:
     """Handlers of /registry/v1/voters."""
 
     def __init__(self, context: Context, changes: Changes) -> None:
-        self._context, self._changes = context, changes
+        self._context = context
+        self._changes = changes
         self._done: deque[bytes] = deque(maxlen=_KEYS_MAX)
 
     def routes(self) -> list[web.RouteDef]:
@@ -104,7 +105,8 @@ class Voters:
         since no peer forwards it. The key's age is not checked: voters must be replaceable while clocks are wrong.
         """
         await self._context.leadership.known()
-        key, caller = request.headers.get(wire.HEADER_KEY), self._context.caller(request).subject.key
+        key = request.headers.get(wire.HEADER_KEY)
+        caller = self._context.caller(request).subject.key
         name = sha256(ascii((caller, key, request.method, request.path, arguments)).encode()).digest()
         if name in self._done:
             return

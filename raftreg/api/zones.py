@@ -104,7 +104,8 @@ class Zones:
 
     async def list(self, request: web.Request) -> web.Response:
         """{"zones": {name: zone}, "next": the `after` of the next page, or null}"""
-        rows_max, after = self._context.page_rows(request), request.query.get("after")
+        rows_max = self._context.page_rows(request)
+        after = request.query.get("after")
         if after is not None and len(after) > IDENTIFIER_CHARS_MAX:
             raise errors.BadRequest(f"after={after[:60]!r} must be the name of a zone")
         view = await self._context.view(request)
@@ -131,14 +132,17 @@ class Zones:
 
     async def register(self, request: web.Request) -> web.Response:
         """Register the zone, or change its endpoint and capabilities. Idempotent."""
-        context, zone = self._context, request.match_info["zone"]
+        context = self._context
+        zone = request.match_info["zone"]
         body = await context.body(request, ZoneBody, optional=True)
         command = {"op": "register_zone", "zone": zone, **body.given()}
         return await context.write(request, command)
 
     async def register_gateway(self, request: web.Request) -> web.Response:
         """Register the gateway, or change its endpoint. Idempotent."""
-        context, zone, gateway = self._context, request.match_info["zone"], request.match_info["gateway"]
+        context = self._context
+        zone = request.match_info["zone"]
+        gateway = request.match_info["gateway"]
         body = await context.body(request, GatewayBody, optional=True)
         command = {"op": "register_gateway", "zone": zone, "gateway": gateway, **body.given()}
         return await context.write(request, command)
@@ -157,7 +161,8 @@ class Zones:
         With `gateway`, a page may be short, even empty, before the end.
         """
         context = self._context
-        rows_max, after = context.page_rows(request), number_parameter(request.query, "after")
+        rows_max = context.page_rows(request)
+        after = number_parameter(request.query, "after")
         view = await context.view(request)
         page, following = queries.blocks(view, gateway=request.query.get("gateway"), after=after or 0, limit=rows_max)
         return context.answer(request, {"blocks": page, "next": following})
@@ -181,7 +186,8 @@ class Zones:
 
         For operators.
         """
-        rows_max, after = self._context.page_rows(request), request.query.get("after")
+        rows_max = self._context.page_rows(request)
+        after = request.query.get("after")
         if after is not None and not _UUID.fullmatch(after):
             raise errors.BadRequest(f"after={after[:60]!r} must be the UUID of a session")
         view = await self._context.view(request)
@@ -207,7 +213,8 @@ class Zones:
         command = {"op": "open_session", **body.given(), "acked_hash": acked_hash}
         rights.check_command(caller.subject, command)
         named = _UUID.fullmatch(body.session) and body.gateway.isascii() and len(body.gateway) <= IDENTIFIER_CHARS_MAX
-        epoch, view = (body.epoch or 0, body.epoch_began or 0), await context.view(request)
+        epoch = (body.epoch or 0, body.epoch_began or 0)
+        view = await context.view(request)
         if named and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
             # The gateway's store was rolled back, or this is a delayed copy of its request, which must change nothing.
             raise errors.SessionDiverged(f"the session has gone beyond operation {body.highest_sequence}")

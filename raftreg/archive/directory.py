@@ -111,7 +111,8 @@ class Directory(Files):
         Those with a serial above `added` stay: the state does not know them yet.
         """
         self.path.mkdir(mode=0o700, exist_ok=True)  # for an operator who has files to put back
-        entries, wanted = self._entries(), {file.serial: file.name for file in listed}
+        entries = self._entries()
+        wanted = {file.serial: file.name for file in listed}
         held = {found[0] for found in entries}.intersection(wanted.values())
         for found in entries:
             name = wanted.get(int(found[1]))

@@ -64,7 +64,8 @@ class Writer:
         frame = self._compress(pack(self._block))
         self._index.append((self._block[0][0], len(self._data), len(frame)))
         self._data += frame
-        self._block, self._block_bytes = [], 0
+        self._block = []
+        self._block_bytes = 0
 
     def finish(self) -> bytes:
         if self._block:

@@ -81,7 +81,8 @@ def until_committed(data_dir: Path, name: str, limits: Limits) -> None:
     """
     if not in_use(data_dir):
         return
-    deadline, newest = time.monotonic() + _UNTIL_COMMITTED_MAX_S, 0
+    deadline = time.monotonic() + _UNTIL_COMMITTED_MAX_S
+    newest = 0
     while time.monotonic() < deadline:
         with opened_at(data_dir, name, limits.map_size_bytes) as store:
             last = store.last_log_entry()
@@ -179,7 +180,8 @@ class _Room:
     """The free space of a disk, of which `reserve` bytes must stay free: a peer may use the same disk."""
 
     def __init__(self, directory: Path, reserve: int) -> None:
-        self._directory, self._reserve = directory, reserve
+        self._directory = directory
+        self._reserve = reserve
         self._checked_at = 0
 
     def expect(self, size: int) -> None:
@@ -202,7 +204,8 @@ class _Watch:
     """Stops a backup that takes too long, or whose result is no longer needed."""
 
     def __init__(self, reader_max_s: float, go_on: Callable[[], bool]) -> None:
-        self._reader_max_s, self._go_on = reader_max_s, go_on
+        self._reader_max_s = reader_max_s
+        self._go_on = go_on
         self._deadline = time.monotonic() + reader_max_s
 
     def check(self) -> None:
@@ -219,7 +222,8 @@ class _Watch:
 
 
 def _label(name: str, store: Store, now_us: int) -> Label:
-    identity, head = store.identity, read_head(store.view())
+    identity = store.identity
+    head = read_head(store.view())
     if head.applied < 2:
         raise NothingYet(f"{name} has not applied any entry yet: there is nothing to back up")
     last = store.last_log_entry()

@@ -112,7 +112,8 @@ class BackupWriter(ChunkWriter):
             size += len(packed[-1])
             if size >= self.chunk_bytes:
                 self.write_compressed(_LOG, b"".join(packed))
-                packed, size = [], 0
+                packed = []
+                size = 0
                 after_chunk()
         if packed:
             self.write_compressed(_LOG, b"".join(packed))
@@ -201,7 +202,8 @@ class Backup:
 
     def __init__(self, path: Path, progress: Progress = no_progress) -> None:
         """Raises BackupError, OSError."""
-        self._path, self._progress = path, progress
+        self._path = path
+        self._progress = progress
         self._file = path.open("rb")
         try:
             self.label, self._end = _read_label(path, self._file)

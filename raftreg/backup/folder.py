@@ -36,7 +36,8 @@ def _sound(folder: Files, name: str) -> bytes | None:
 
 def files_beside(backup: Path, progress: Progress = no_progress) -> Iterator[tuple[str, bytes | None]]:
     """Yield the files that a backup only names, with their verified content, or None. Raises BackupError, OSError."""
-    names, folders = names_beside(backup), _folders(backup.parent.resolve(), backup.resolve().parent)
+    names = names_beside(backup)
+    folders = _folders(backup.parent.resolve(), backup.resolve().parent)
     for done, name in enumerate(names, 1):
         yield name, next((data for folder in folders if (data := _sound(folder, name))), None)
         progress(done, len(names))
@@ -46,7 +47,8 @@ class Folder:
     """The folder of one peer during one backup. `last` is the backup before. Methods raise OSError."""
 
     def __init__(self, directory: Path, cluster_id: str, peer: str, last: Kept | None, now_us: int) -> None:
-        self._directory, self._owner = directory, (cluster_id, peer)
+        self._directory = directory
+        self._owner = (cluster_id, peer)
         self._files = Files(directory / folder_name(cluster_id, peer))
         self._others = [other for other in _folders(directory) if other.path != self._files.path]
         self._trusted: set[str] = set()

@@ -43,7 +43,8 @@ def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -
 
 def has_recent(statuses: Iterable[Mapping[str, Any]]) -> bool | None:
     """Whether one of the peers with these statuses has a recent backup; None if a voter is missing or can't tell."""
-    voters, without = set[str](), set[str]()
+    voters = set[str]()
+    without = set[str]()
     for status in statuses:
         if (age := status.get("backup_age_s")) is not None and age <= RECENT_DAYS * 86_400:
             return True

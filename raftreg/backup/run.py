@@ -93,7 +93,8 @@ def run(job: Job, tell: Tell, go_on: Callable[[], bool], now_us: int) -> None:
 def _make(job: Job, directory: Path, folder: Folder, tell: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
     started = time.monotonic()
     file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
-    data_dir, limits = Path(job.data_dir), Limits(**job.limits)
+    data_dir = Path(job.data_dir)
+    limits = Limits(**job.limits)
     until_committed(data_dir, job.peer, limits)
     told_at = started
 

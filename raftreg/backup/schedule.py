@@ -50,8 +50,10 @@ class BackupKeeper:
         schedule = settings.backup
         assert schedule.directory is not None
         assert schedule.every_s > 0
-        self._schedule, self._limits = schedule, settings.limits
-        self._applied, self._failed = applied, failed
+        self._schedule = schedule
+        self._limits = settings.limits
+        self._applied = applied
+        self._failed = failed
         self._job = Job(
             data_dir=str(settings.data_dir.absolute()),
             cluster_id=cluster_id,
@@ -62,7 +64,8 @@ class BackupKeeper:
             keep_daily=schedule.keep_daily,
             limits=dataclasses.asdict(settings.limits),
         )
-        self._running, self._started = False, 0.0
+        self._running = False
+        self._started = 0.0
         self._trouble: str | None = None
         self._failures = 0
         self._lacks = 0
@@ -138,7 +141,8 @@ class BackupKeeper:
         if kind in ("done", "lacks"):
             self._lacks = event.get("count", 0)
         if kind == "done":
-            self._last, self._trouble = Last(**event), None
+            self._last = Last(**event)
+            self._trouble = None
             logger.info("backup: %s, %d bytes in %.1f s", event["file"], event["bytes"], event["seconds"])
             took_s = time.monotonic() - self._started
             wait_s = max(self._schedule.every_s - took_s, self._pause_s())

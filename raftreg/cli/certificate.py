@@ -118,7 +118,9 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
-    role, name, directory = arguments.role, arguments.name, config_path(arguments)
+    role = arguments.role
+    name = arguments.name
+    directory = config_path(arguments)
     try:
         certificates.check_name(name)
     except ValueError as error:
@@ -191,10 +193,8 @@ def _renew(arguments: argparse.Namespace) -> int:
 
 
 def _extend(arguments: argparse.Namespace) -> int:
-    extended, file = (
-        certificates.extended(certificates.load_authority(arguments.directory)),
-        arguments.directory / "ca.pem",
-    )
+    extended = certificates.extended(certificates.load_authority(arguments.directory))
+    file = arguments.directory / "ca.pem"
     replace_file(file, certificates.certificate_pem(extended).decode())
     print(f"{file} ends on {extended.not_valid_after_utc.date()} now; copy it over every ca.pem of the cluster")
     return DONE

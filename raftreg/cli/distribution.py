@@ -100,7 +100,8 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
     started_at = changed_at = time.monotonic()
     # Even the shortest wait for a name needs a heartbeat of its publisher.
     deadline = started_at + max(arguments.wait, SETTLE_S if arguments.images else 0)
-    previous, noted = None, set[str]()
+    previous = None
+    noted = set[str]()
     with bar("waiting for the zones") as progress:
         while True:
             began = time.monotonic()
@@ -190,7 +191,8 @@ def _summary(report: DistributionReport) -> Iterator[str]:
     if uploading and report.get("publishers"):
         yield "Not complete: a name may still move to another build."
     elif images:
-        complete, total = sum(image["complete"] for image in images), len(images) + len(uploading) + report["left_out"]
+        complete = sum(image["complete"] for image in images)
+        total = len(images) + len(uploading) + report["left_out"]
         yield f"Complete: {complete:,} of {counted(total, 'base image')}."
     elif not report["absent"]:
         yield "There are no base images: none is public, active and not hidden."

@@ -193,7 +193,8 @@ def _lost(arguments: argparse.Namespace) -> int:
 async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
     """Return a full page: the registry's own pages may be short."""
     images: list[Image] = []
-    marker, filters = arguments.marker, {"lost": True, "owner": arguments.owner, "sort": "created_at:asc"}
+    marker = arguments.marker
+    filters = {"lost": True, "owner": arguments.owner, "sort": "created_at:asc"}
     while True:
         page = await client.list_images(**filters, marker=marker, limit=arguments.limit - len(images))
         images += page["images"]
@@ -241,7 +242,8 @@ def _update(arguments: argparse.Namespace) -> int:
 
 async def _updated(client: Client, arguments: argparse.Namespace, wanted: dict[str, Any], unset: list[str]) -> Image:
     """Change the image. Tags are replaced as a whole, so they are read first."""
-    base_version, tags = arguments.base_version, bool(arguments.tag or arguments.remove_tag)
+    base_version = arguments.base_version
+    tags = bool(arguments.tag or arguments.remove_tag)
     if tags:
         image = await client.get_image(arguments.image)
         base_version = base_version or image["version"]

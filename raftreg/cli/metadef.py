@@ -95,7 +95,8 @@ def _load(arguments: argparse.Namespace) -> int:
 
 async def _loaded(client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool) -> dict[str, str]:
     """Write the definitions; return what happened to each namespace."""
-    known, done = await client.metadefs(), {}
+    known = await client.metadefs()
+    done = {}
     for name, definition in definitions.items():
         before = known.get(name)
         if before is not None and (before["definition"] == definition or not replace):

@@ -49,13 +49,17 @@ def _add(arguments: argparse.Namespace) -> int:
     directory: Path = arguments.directory
     planned = init.parse_observer(arguments.observer)
     voters = [init.parse_peer(text) for text in arguments.peer]
-    raft_peers, api_peers = {v.name: v.raft for v in voters}, {v.name: f"https://{v.api}" for v in voters}
-    known, may_run = _voter_beside(directory), bool(voters) and not arguments.offline
+    raft_peers = {v.name: v.raft for v in voters}
+    api_peers = {v.name: f"https://{v.api}" for v in voters}
+    known = _voter_beside(directory)
+    may_run = bool(voters) and not arguments.offline
     if not voters and known is not None:
-        raft_peers, api_peers = known.raft_peers, known.api_peers
+        raft_peers = known.raft_peers
+        api_peers = known.api_peers
         if not arguments.offline and (present := _present_voters(directory, known)):
             raft_peers = {name: voter["raft"] for name, voter in present.items()}
-            api_peers, may_run = {name: voter["api"] for name, voter in present.items()}, True
+            api_peers = {name: voter["api"] for name, voter in present.items()}
+            may_run = True
     if not _is_made(directory / planned.name, planned, raft_peers):
         _check(directory, planned, raft_peers)
         if not arguments.offline:
@@ -72,7 +76,8 @@ def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, s
     files = operator_files(directory)
 
     async def ask() -> dict[str, dict[str, str]]:
-        learnt, tls = directory / LEARNT, certificates.api_client_context(files) if files else None
+        learnt = directory / LEARNT
+        tls = certificates.api_client_context(files) if files else None
         async with Client(known.api_peers, ssl=tls, learnt=learnt, deadline_s=_ASK_S, adaptive=True) as registry:
             voters = {name: voter for name, voter in (await registry.voters()).items() if voter["votes"]}
             found = {name: {"raft": voter["raft"], "api": voter["api"]} for name, voter in voters.items()}

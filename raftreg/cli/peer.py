@@ -143,7 +143,8 @@ def _running_row(
     link = witness["peers"].get(name, {}) if witness else {}
     own = witness is not None and witness["name"] == name
     if status is None:
-        connected, match = link.get("connected"), link.get("match")
+        connected = link.get("connected")
+        match = link.get("match")
         return _row(name, raft=raft, api=api, connected=connected, match=match, note="no answer")
     role = role_of(status)
     notes = [*status["errors"], *([no_vote_yet(name)] if role == "learner" else [])]
@@ -164,9 +165,11 @@ def _row(name: str | None, **values: Any) -> dict[str, Any]:
 
 
 def _stored_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
-    path, rows = config_path(arguments), []
+    path = config_path(arguments)
+    rows = []
     for one in stored_peer.below(path) or [stored_peer.configured(path)]:
-        name, settings = one.settings.name, one.settings
+        name = one.settings.name
+        settings = one.settings
         # An observer has no address for other peers, and is not in its own list.
         addresses = {"raft": settings.raft_peers.get(name), "api": settings.api_peers.get(name, settings.api_listen)}
         if one.has_store:

@@ -161,7 +161,8 @@ def _set(arguments: argparse.Namespace) -> int:
     if arguments.images is None and arguments.bytes is None:
         raise WrongUsage("set a limit with --images or --bytes")
     done = ask(arguments, lambda client: _changed(client, arguments))
-    name, lines = quoted(done["project"]), []
+    name = quoted(done["project"])
+    lines = []
     if done["project"] != arguments.project:
         lines.append(f"{quoted(arguments.project)} is read as {name}; --exact takes it as it is.")
     lines.append(f"the quota of project {name} {'would be' if arguments.dry_run else 'is'} set")

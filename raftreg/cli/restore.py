@@ -75,7 +75,8 @@ def restore(arguments: argparse.Namespace, file: Path, directories: Sequence[Pat
 def _check_directories(first: Configured, others: Sequence[Configured]) -> None:
     seen: dict[str, Path] = {}
     for one in (first, *others):
-        name, directory = one.settings.name, one.file.parent
+        name = one.settings.name
+        directory = one.file.parent
         if one.settings.observer:
             raise InitError(
                 f"{directory} belongs to an observer: restore the voters first, then put their addresses into its "

@@ -89,7 +89,8 @@ def _retire(arguments: argparse.Namespace) -> int:
 
 
 async def _run(client: Client, arguments: argparse.Namespace) -> Report:
-    name, new_home = arguments.zone, arguments.new_home
+    name = arguments.zone
+    new_home = arguments.new_home
     zone = await client.zone(name)
     report: Report = {
         "zone": name,
@@ -141,7 +142,8 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
 
 def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
     """Return what the retirement means for a rule. `ended` are the zones that are retired then."""
-    sources, targets = rule.get("from_zones"), rule.get("to_zones", ())
+    sources = rule.get("from_zones")
+    targets = rule.get("to_zones", ())
     if sources and zone in sources and ended.issuperset(sources):
         return f"ends: it covers no new backup, also not of the servers that you restore in {new_home}"
     if sources and zone in sources and new_home not in sources:
@@ -165,7 +167,8 @@ async def _fill(client: Client, report: Report) -> int:
             report["rehomed"] += part["rehomed"]
             report["copies_removed"] += part["copies_removed"]
             report["lost"] += part["lost"]
-            first, parts = part["next"], parts + 1
+            first = part["next"]
+            parts = parts + 1
     return parts
 
 
@@ -179,7 +182,8 @@ async def _holders(client: Client, report: Report) -> dict[str, list[str]]:
 
 
 def _print(report: Report) -> None:
-    zone, lost = report["zone"], report["lost"]
+    zone = report["zone"]
+    lost = report["lost"]
     print(f"images with the new home {report['new_home']}: {report['rehomed']}")
     print(f"copies in {zone} that are removed from images: {report['copies_removed']}")
     print(f"images without a copy in another zone: {len(lost)}")
@@ -210,7 +214,8 @@ def _print(report: Report) -> None:
 
 
 def _print_servers(report: Report) -> None:
-    zone, servers = report["zone"], report["servers"]
+    zone = report["zone"]
+    servers = report["servers"]
     if servers is None:
         print("which servers are recoverable is unknown below feature level 5")
         return

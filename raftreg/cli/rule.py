@@ -140,7 +140,9 @@ def _set(arguments: argparse.Namespace) -> int:
     if arguments.to_zones is None and arguments.copies is None:
         raise WrongUsage("say where the images live: --to ZONE, or --copies 2")
     done = ask(arguments, lambda client: _replace(client, arguments))
-    name, rule, old = done["name"], done["rule"], done["replaces"]
+    name = done["name"]
+    rule = done["rule"]
+    old = done["replaces"]
     outcome = "is unchanged" if not done["changed"] else "would be set" if arguments.dry_run else "is set"
     lines = [*done["notes"], f"rule {name} {outcome}: {rule_words.in_words(rule)}"]
     if "covers" in done:
@@ -152,7 +154,9 @@ def _set(arguments: argparse.Namespace) -> int:
 
 
 async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
-    name, zones, rules = arguments.name, await client.zones(), await _rules(client)
+    name = arguments.name
+    zones = await client.zones()
+    rules = await _rules(client)
     old = rules.pop(name, None)
     rule, notes = await read_rule(client, arguments, old, zones)
     warnings = await client.check_rule(name, rule)  # before the count, so that a refusal comes at once
@@ -200,7 +204,8 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 
 async def _remove(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
-    rules, counts = await _rules(client), {}
+    rules = await _rules(client)
+    counts = {}
     old = rules.pop(arguments.name, None)
     if old is not None and not arguments.no_count:
         counts = await rule_cover.count_cover(client, old, None, [*rules.values()], None)
@@ -231,9 +236,11 @@ def _list(arguments: argparse.Namespace) -> int:
 
 async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
     """Return the registry's report with the zones that are away; those that the rules name, or `only` one, first."""
-    report, zones = await client.rules(), await client.zones()
+    report = await client.rules()
+    zones = await client.zones()
     retired = {name for name, zone in zones.items() if "retired" in zone}
-    rules, named = {}, set()
+    rules = {}
+    named = set()
     for name, sums in report["rules"].items():
         sources = sums["rule"].get("from_zones", [])
         rules[name] = {**sums, "sources_retired": bool(sources) and retired.issuperset(sources)}

@@ -115,7 +115,8 @@ class Slips:
     def _advice(self, option: Option) -> str:
         """Return the end of the sentence about a selector that matches nothing."""
         flag, name, value = option
-        word, key = _bare(value), _bare(name)
+        word = _bare(value)
+        key = _bare(name)
         own = self._values(flag, name)
         if flag != "--from" and (options := as_meant(option)) != [option]:
             return f". Did you mean {' '.join(map(str, options))}?"
@@ -150,10 +151,14 @@ class Slips:
 
     def _nearest(self, option: Option) -> Option | str | None:
         """Prefer the same value at a similar place, then at any place, then a similar value."""
-        flag, name, word = option.flag, _bare(option.name), _bare(option.value)
+        flag = option.flag
+        name = _bare(option.name)
+        word = _bare(option.value)
         names = [known for kind, known in self._known if kind == "--property"]
         if flag == "--tag" and (pair := re.fullmatch(r"(.+?)\s*[=:]\s*(.+)", word)) and pair[1] in names:
-            flag, name, word = "--property", pair[1], pair[2]
+            flag = "--property"
+            name = pair[1]
+            word = pair[2]
         elif flag == "--property" and name not in names:
             name, word = (word, name) if word in names else (nearest(name, names) or name, word)
         for kind, key in sorted(self._known, key=lambda place: (place != (flag, name), place[1] != "image_type")):

@@ -64,7 +64,8 @@ def in_words(rule: Rule) -> str:
 def changes(old: Rule, new: Rule) -> list[str]:
     """Return a sentence for each change that means less protection or another place, apart from the selection."""
     found = []
-    before_s, after_s = old.get("keep_s", 0), new.get("keep_s", 0)
+    before_s = old.get("keep_s", 0)
+    after_s = new.get("keep_s", 0)
     if after_s < before_s:
         now = duration_in_words(after_s) if after_s else "no delay"
         found.append(

@@ -165,7 +165,8 @@ def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
 
 def _list(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
-    sums, servers = found["sums"], found["servers"]
+    sums = found["sums"]
+    servers = found["servers"]
     if arguments.states and not servers:
         of_all = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
         risk = _risk(of_all, arguments.max_age, accepted=of_all["states"])
@@ -237,11 +238,13 @@ def servers_table(servers: Iterable[ServerReport]) -> Table:
     rows = []
     for one in servers:
         first = f"{one['state']:13} {'-' if one['age_s'] is None else age(one['age_s']):7} {one['server']}"
-        newest, copy = one["newest"], one["copy"]
+        newest = one["newest"]
+        copy = one["copy"]
         backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
         backups = backups if newest or copy else "no usable backup"
         where = f"zone {one['zone']}, project {one['project']}"
-        name, drill = one["name"] and repr(one["name"]), one["drill"] and f"drill {_drilled(one['drill'])}"
+        name = one["name"] and repr(one["name"])
+        drill = one["drill"] and f"drill {_drilled(one['drill'])}"
         details = filter(None, [name, one["reason"], *one["notes"], drill, backups, _scrubbed(one), where])
         rows.append({_FIRST: first, "details": "; ".join(details)})
     return rows_table((_FIRST, "details"), rows)
@@ -292,7 +295,8 @@ def _show(arguments: argparse.Namespace) -> int:
     servers = ask(arguments, lambda client: _found(client, arguments.server, arguments.project))
     parts: list[Table | str | None] = []
     for one in servers:
-        copy, drill = one["copy"], one["drill"]
+        copy = one["copy"]
+        drill = one["drill"]
         fields: dict[str, Any] = {name: value for name, value in one.items() if name in _FIELDS}
         fields["recovery point"] = "none" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
         if copy is not None and not one["restorable"]:

@@ -148,7 +148,8 @@ def _observer_rows(answers: dict[str, Any]) -> list[list[str]]:
     answering = [answer for answer in answers.values() if not _failed(answer)]
     shown = {answer["name"] for answer in answering}
     seen = {name: at for answer in answering if answer["role"] == "leader" for name, at in answer["observers"].items()}
-    style, rest = _ROLE_STYLES["observer"], [""] * (len(_COLUMNS) - 4)
+    style = _ROLE_STYLES["observer"]
+    rest = [""] * (len(_COLUMNS) - 4)
     return [
         [name, f"[{style}]observer[/]", "", str(at["match"]), *rest] for name, at in seen.items() if name not in shown
     ]
@@ -160,7 +161,8 @@ def numbers_left(answers: dict[str, Any]) -> str | None:
     if not answering:
         return None
     ids = min(answering, key=lambda answer: answer["role"] != "leader")["ids"]
-    days, lasts = ids["days"]["int32"], "the rate is not known yet"
+    days = ids["days"]["int32"]
+    lasts = "the rate is not known yet"
     if days is not None:
         lasts = f"{days:,.0f} days at {ids['per_day']:,.0f} per day"
     elif ids["per_day"] is not None:
@@ -218,7 +220,8 @@ def _supports(status: dict[str, Any]) -> int | None:
 def _title(answers: dict[str, Any]) -> str:
     for answer in answers.values():
         if not _failed(answer):
-            leader, in_force = answer["leader"] or "unknown", answer["level"]["in_force"]
+            leader = answer["leader"] or "unknown"
+            in_force = answer["level"]["in_force"]
             return f"cluster {answer['cluster_id']}, epoch {answer['epoch']}, leader {leader}, feature level {in_force}"
     return "no peer responds"
 

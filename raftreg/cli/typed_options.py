@@ -53,7 +53,8 @@ async def read_rule(
     typed = [Option("--project", "", text) for text in rule.pop("projects", ())]
     typed += [Option("--tag", "", text) for text in rule.pop("tags", ())]
     typed += [Option("--property", *pair) for pair in rule.pop("properties", ())]
-    options, notes = [], []
+    options = []
+    notes = []
     for option in typed:
         meant = as_meant(option)
         if meant == [option] or arguments.exact or option in selectors(old or {}) or await first_image(client, option):

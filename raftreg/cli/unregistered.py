@@ -38,11 +38,14 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
 
 async def awaited(client: Client, retired: str) -> Counts:
     """Wait as long as the other zones make progress with registering their images; return what is left."""
-    fewest, end, last_s = (math.inf, math.inf), 0.0, time.monotonic()
+    fewest = (math.inf, math.inf)
+    end = 0.0
+    last_s = time.monotonic()
     while (found := await counts(client, retired)) is not None:
         now = time.monotonic()
         if (left := ([*found.values()].count(None), sum(filter(None, found.values())))) < fewest:
-            fewest, end = left, now + _PROGRESS_MAX_S
+            fewest = left
+            end = now + _PROGRESS_MAX_S
         last_s = now if found else last_s
         if now >= min(end, last_s + _HEARTBEATS_S):
             return found

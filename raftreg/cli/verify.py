@@ -37,7 +37,10 @@ _ANSWER_S = 5.0
 _SCRUB_POLL_S = 0.5
 _SCRUB_SILENCE_S = 10.0
 """How long a scrubbing peer may not answer before the scrub counts as failed."""
-_AGREES, _DEVIATES, _AWAY, _NOT_COMPARED = "agrees", "deviates", "away", "not compared"
+_AGREES = "agrees"
+_DEVIATES = "deviates"
+_AWAY = "away"
+_NOT_COMPARED = "not compared"
 _STYLES = {_AGREES: "green", _DEVIATES: "bold red", _AWAY: "red", _NOT_COMPARED: "yellow"}
 _COLUMNS = ("peer", "role", "applied", "digest", "scrub", "verdict")
 _DIGEST_SHOWN = 12
@@ -127,7 +130,9 @@ def _online(arguments: argparse.Namespace) -> int:
 
 async def compare(client: Client) -> Verification:
     """Query all peers until those that answer have a digest at a common index, for a limited time."""
-    deadline, wanted, before = time.monotonic() + _COMMON_INDEX_S, None, None
+    deadline = time.monotonic() + _COMMON_INDEX_S
+    wanted = None
+    before = None
     while True:
         answers = await client.each("GET", "digest", params={"index": wanted}, deadline_s=_ANSWER_S)
         heard = [answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)]
@@ -135,7 +140,8 @@ async def compare(client: Client) -> Verification:
         if index is not None or not heard or time.monotonic() > deadline:
             return Verification(index, answers)
         top = max(answer["applied"] for answer in heard)
-        wanted, before = top + _AHEAD * (top - (top if before is None else before)), top
+        wanted = top + _AHEAD * (top - (top if before is None else before))
+        before = top
         await asyncio.sleep(_LOOK_PERIOD_S)
 
 
@@ -167,7 +173,8 @@ class _Scrubbed:
     """A peer that is scrubbing. `number` is that of its pass, or None before the start."""
 
     def __init__(self, url: str, progress: Progress) -> None:
-        self._url, self._progress = url, progress
+        self._url = url
+        self._progress = progress
         self._bar = progress.add_task(url, total=1)
         self._heard_at = time.monotonic()
         self.number: int | None = None
@@ -206,7 +213,8 @@ class _Scrubbed:
         return time.monotonic() - self._heard_at > _SCRUB_SILENCE_S
 
     def _end(self, trouble: str | None) -> None:
-        self.over, self.trouble = True, trouble
+        self.over = True
+        self.trouble = trouble
 
 
 def _document(found: Verification) -> dict[str, Any]:

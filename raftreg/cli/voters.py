@@ -90,7 +90,8 @@ def _replace(arguments: argparse.Namespace) -> int:
 
 
 async def _replaced(registry: Client, arguments: argparse.Namespace) -> int:
-    voters, old = await _voters(registry), arguments.old
+    voters = await _voters(registry)
+    old = arguments.old
     if old not in voters and old not in await registry.removed_voters():
         raise InitError(f"{old} is no voter; the voters are {', '.join(voters)}")
     if old == arguments.name and old in voters and voters[old]["votes"]:
@@ -124,7 +125,8 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
             split_address(address)
         except ValueError as error:
             raise InitError(str(error)) from None
-    name, authority = arguments.name, authority_of(arguments)
+    name = arguments.name
+    authority = authority_of(arguments)
     incarnation = await _confirmed(registry.add_voter(name, arguments.raft, _url(arguments)))
     voters = await _voters(registry)
     if voters[name]["votes"]:
@@ -182,7 +184,8 @@ async def _invite(
     voters: dict[str, dict[str, Any]],
 ) -> Token:
     """Leave a sealed invitation with all voters that answer."""
-    status, name = await registry.status(), arguments.name
+    status = await registry.status()
+    name = arguments.name
     hosts = [split_address(address)[0] for address in (arguments.raft, arguments.api)]
     made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation), hosts)
     urls = [voter["api"] for other, voter in voters.items() if other != name and voter["api"]]
@@ -206,7 +209,9 @@ async def _invite(
 
 async def _until_voter(registry: Client, name: str) -> None:
     """Wait until the new peer has caught up and votes. Say why it isn't connected if that takes long."""
-    most, began, said = 1, time.monotonic(), ""
+    most = 1
+    began = time.monotonic()
+    said = ""
     with bar(f"{name} catches up") as progress:
         while True:
             try:

@@ -82,7 +82,8 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 def _add(arguments: argparse.Namespace) -> int:
-    endpoint, capabilities = arguments.zone_endpoint, dict(arguments.capability) or None
+    endpoint = arguments.zone_endpoint
+    capabilities = dict(arguments.capability) or None
     zone = ask(
         arguments,
         lambda client: client.register_zone(

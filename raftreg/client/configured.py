@@ -14,7 +14,8 @@ from raftreg.credentials.certificates import PemFiles, api_client_context
 from raftreg.credentials.renewed import WithRenewal
 
 CONFIG_VARIABLE = "RAFTREG_CONFIG"
-CLIENTS, OPERATOR = "clients", "operator"
+CLIENTS = "clients"
+OPERATOR = "operator"
 LEARNT = "registry-endpoints.json"
 """The file beside a configuration that keeps what the registry has reported of its voters."""
 _WITHOUT_CONFIG = "give both a peer's URL and a certificate directory (--endpoint, --tls; in Python endpoints=, tls=)"
@@ -26,12 +27,14 @@ def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | N
     """Return the arguments of `Client` for those of `Client.from_config`. Raises ConfigError."""
     endpoints = full_urls(endpoints)
     files: PemFiles | None = None if tls is None else tls_directory(_certificates_in(Path(tls).expanduser()))
-    learnt, also = None, []
+    learnt = None
+    also = []
     if not endpoints or (_needs_tls(endpoints) and files is None):
         path = (Path(path) if path else _default_path()).expanduser()
         settings = config.load(_any_peer(path))
         if not endpoints:
-            endpoints, also = settings.api_peers, list(stored_peer.learnt_urls(settings).values())
+            endpoints = settings.api_peers
+            also = list(stored_peer.learnt_urls(settings).values())
             learnt = (path if path.is_dir() else path.parent) / LEARNT
         files = files or operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
     context = api_client_context(files) if files is not None and _needs_tls(endpoints) else None

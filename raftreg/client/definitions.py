@@ -96,7 +96,8 @@ class DefinitionRequests(Requests):
 
         Raises Conflict if its last change is not `base_revision`, if that is given; 0 is for a new namespace.
         """
-        path, key = path_of("metadefs", namespace), key or new_key()
+        path = path_of("metadefs", namespace)
+        key = key or new_key()
         if definition is None:
             params = {"base_revision": base_revision}
             return cast(MetadefSet, await self.request("DELETE", path, params=params, key=key))

@@ -171,7 +171,8 @@ class Endpoints:
         return self._spares_leader and self.leader is not None and endpoint.name == self.leader and endpoint.answers
 
     def _is_worth_a_change(self, best: Endpoint) -> bool:
-        present, other = _distance(self._near), _distance(best)
+        present = _distance(self._near)
+        other = _distance(best)
         return other < present * NEARER_SHARE and other < present - NEARER_S
 
     def _candidates(self, endpoints: list[Endpoint], asked: Collection[str]) -> list[Endpoint]:
@@ -203,7 +204,8 @@ class Endpoints:
 
     def answered(self, endpoint: Endpoint) -> None:
         """Record an answer: the endpoint is healthy."""
-        endpoint.unhealthy_until, endpoint.answers = 0.0, True
+        endpoint.unhealthy_until = 0.0
+        endpoint.answers = True
 
     def avoid(self, endpoint: Endpoint) -> None:
         """Record a failure: avoid the endpoint for a while."""
@@ -211,7 +213,8 @@ class Endpoints:
         rest_s = min(UNHEALTHY_S * 2**endpoint.failures, REST_MAX_S)
         endpoint.unhealthy_until, endpoint.measure_at = now + UNHEALTHY_S, now + self._stretched(rest_s)
         endpoint.failures = min(endpoint.failures + 1, 16)
-        endpoint.rtt_s, endpoint.answers = None, False
+        endpoint.rtt_s = None
+        endpoint.answers = False
         if endpoint is self.preferred:
             others = [other for other in self.voters() if other is not endpoint]
             answering = [other for other in others if other.answers]

@@ -184,9 +184,12 @@ class FeedRequests(Requests):
         headers[wire.HEADER_COMPRESSION] = compression.ENCODING
         if feed.wanted.quiet:
             headers[wire.HEADER_QUIET] = "true"
-        method, url, body = "GET", f"{endpoint.url}{wire.PREFIX}/changes", None
+        method = "GET"
+        url = f"{endpoint.url}{wire.PREFIX}/changes"
+        body = None
         if feed.wanted.zone is not None:
-            method, body = "POST", wire.pack({"zone": feed.wanted.zone, "tenants": query.pop("tenant", [])})
+            method = "POST"
+            body = wire.pack({"zone": feed.wanted.zone, "tenants": query.pop("tenant", [])})
             headers["Content-Type"] = wire.MSGPACK
         timeout = RequestTimeout(
             self.paths[address_of(endpoint.url)], FEED_SILENCE_S + self.endpoints.slack_s, limits_connect=False
@@ -242,7 +245,8 @@ class _Position:
     """The position of a feed. It never goes back: messages of a peer that lags behind are dropped."""
 
     def __init__(self, cursor: wire.Cursor, wanted: FeedFilter) -> None:
-        self.cursor, self.wanted = cursor, wanted
+        self.cursor = cursor
+        self.wanted = wanted
         self._behind_since: float | None = None
 
     def advance(self, message: FeedMessage) -> bool:
@@ -253,7 +257,8 @@ class _Position:
             if self._behind_since is None:
                 self._behind_since = time.monotonic()
             return False
-        self.cursor, self._behind_since = cursor, None
+        self.cursor = cursor
+        self._behind_since = None
         return True
 
     def lags_too_long(self) -> bool:

@@ -77,7 +77,8 @@ class HeartbeatSocket:
         Without its answer the WebSocket ends. A late one would be taken for that of the next heartbeat, and the
         gateway's catalogue would seem newer than it is.
         """
-        socket, self._idle = self._idle, None
+        socket = self._idle
+        self._idle = None
         if socket is None:
             return None
         answer = None
@@ -94,7 +95,8 @@ class HeartbeatSocket:
             if answer is None:
                 self._unwanted.set()
             else:
-                self._idle, self._open_at = socket, 0.0
+                self._idle = socket
+                self._open_at = 0.0
         return answer
 
     async def close(self) -> None:

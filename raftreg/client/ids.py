@@ -54,7 +54,8 @@ class IdRequests(Requests):
         return SharedAllocations(self._allocate)
 
     async def _allocate(self, count: int, deadline_s: float | None = None, key: str | None = None) -> tuple[int, int]:
-        cluster, highest_before = self.cluster, self.cluster.highest_id
+        cluster = self.cluster
+        highest_before = self.cluster.highest_id
         ok = await self.request("POST", "ids", body={"count": count}, key=key or new_key(), deadline_s=deadline_s)
         if not (key and ok.get("replayed")):
             cluster.check_ids(ok["first"], highest_before)

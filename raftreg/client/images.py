@@ -21,7 +21,8 @@ from raftreg.state.schema import (
 )
 
 # Of one request: few enough to delay other writes by some milliseconds only, and room for the largest image.
-_IMPORTS_MAX, _IMPORTS_BYTES_MAX = 256, 640 * 1024
+_IMPORTS_MAX = 256
+_IMPORTS_BYTES_MAX = 640 * 1024
 
 Ref = int | str | Mapping[str, int | str]
 """Names an image by number, by UUID, or by {"number", "uuid"}, which must belong to the same image."""

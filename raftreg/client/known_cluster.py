@@ -25,7 +25,8 @@ class KnownCluster:
 
     def check_response(self, headers: Mapping[str, str]) -> None:
         """Learn from the headers of a response, or raise WrongCluster: peers up to 0.3.0 refuse nothing themselves."""
-        cluster_id, epoch = headers.get(wire.HEADER_CLUSTER), headers.get(wire.HEADER_EPOCH, "")
+        cluster_id = headers.get(wire.HEADER_CLUSTER)
+        epoch = headers.get(wire.HEADER_EPOCH, "")
         if cluster_id and epoch.isdecimal() and (cluster_id, int(epoch)) != (self.cluster_id, self.epoch):
             wire.check_expected(self.headers.get(wire.HEADER_EXPECT), cluster_id, int(epoch))
             self.cluster_id, self.epoch = cluster_id, int(epoch)

@@ -27,7 +27,8 @@ class KnownEndpoints:
     """`configured` are the URLs of the configuration. What was learnt with other ones is of another registry."""
 
     def __init__(self, configured: Sequence[str], file: Path | None) -> None:
-        self._configured, self._file = sorted(configured), file
+        self._configured = sorted(configured)
+        self._file = file
         self.learnt: list[str] = self._read()
 
     def _read(self) -> list[str]:

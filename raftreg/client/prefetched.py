@@ -26,8 +26,10 @@ class PrefetchedIds:
     def __init__(self, allocate: Callable[[int], Awaitable[tuple[int, int]]], reserve: int) -> None:
         if type(reserve) is not int or not 0 < reserve <= BLOCK_SIZE_MAX:
             raise errors.BadRequest(f"reserve={reserve!r} must be a whole number from 1 to {BLOCK_SIZE_MAX}")
-        self._allocate, self._reserve = allocate, reserve
-        self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
+        self._allocate = allocate
+        self._reserve = reserve
+        self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         self._lock = unpatched.new_lock()
         self._ranges: deque[range] = deque()
         self._request: asyncio.Task[None] | None = None
@@ -67,7 +69,8 @@ class PrefetchedIds:
     def close(self) -> None:
         """Discard the reserve, and stop refilling it."""
         with self._lock:
-            self._is_closed, self.remaining = True, 0
+            self._is_closed = True
+            self.remaining = 0
             self._ranges.clear()
         if self._request is not None:
             self._request.cancel()

@@ -64,7 +64,8 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
 
 def _next_relay(client: Requests) -> Endpoint | None:
     """An observer takes no writes, so it must not keep up a link on which no voter answers."""
-    now, endpoints = time.monotonic(), client.endpoints
+    now = time.monotonic()
+    endpoints = client.endpoints
 
     def may_relay(one: Endpoint) -> bool:
         is_measured = one.rtt_s is not None and one.name != endpoints.leader

@@ -67,7 +67,8 @@ _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
 # The first measurement may include the round trips for a new connection.
 _MEASUREMENTS = 2
 # What a gateway sends for each image. The large batches of a busy zone go to the leader itself.
-_FORWARDED, _FORWARDED_BYTES_MAX = ("/operations", "/deletions", "/by-data"), 8192
+_FORWARDED = ("/operations", "/deletions", "/by-data")
+_FORWARDED_BYTES_MAX = 8192
 _IN_LINE = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
 _PROCESS = secrets.token_hex(8)
@@ -143,7 +144,8 @@ class Requests:
         self._is_adaptive = adaptive
         self.paths = Paths()
         self.traffic = Traffic()
-        self.cluster, self._any_cluster = KnownCluster(cluster_id), any_cluster
+        self.cluster = KnownCluster(cluster_id)
+        self._any_cluster = any_cluster
         endpoints = full_urls(endpoints)
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
         # A request for the leader got no answer, and none has succeeded since.
@@ -153,8 +155,11 @@ class Requests:
         self._configured = [url.rstrip("/") for url in configured]
         self._known = KnownEndpoints(self._configured, learnt)
         self.endpoints.learn(self._known.learnt)
-        self._ssl, self._deadline_s, self._attempt_s = ssl, deadline_s, attempt_s
-        self._connect_s, self._connections_max = connect_s, connections_max
+        self._ssl = ssl
+        self._deadline_s = deadline_s
+        self._attempt_s = attempt_s
+        self._connect_s = connect_s
+        self._connections_max = connections_max
         self.headers = {"Accept": wire.MSGPACK, **(headers or {})}
         self._measuring: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
@@ -254,9 +259,11 @@ class Requests:
         began = time.monotonic()
         deadline = began + deadline_s
         attempt.deadline = None if self._is_adaptive else deadline
-        patience, ever_sent = work_s + self._attempt_s + 2 * self.endpoints.slack_s, False
+        patience = work_s + self._attempt_s + 2 * self.endpoints.slack_s
+        ever_sent = False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
-        asked, strangers = set[str](), set[str]()
+        asked = set[str]()
+        strangers = set[str]()
         last: errors.RegistryError | None = None
         forwarder = self._forwarder(attempt) if repeatable else None
         while True:
@@ -363,7 +370,8 @@ class Requests:
             self._measuring = None
 
     async def _measure_one(self, endpoint: Endpoint) -> None:
-        attempt, took = Attempt("GET", "/healthcheck", None, None, dict(self.headers)), []
+        attempt = Attempt("GET", "/healthcheck", None, None, dict(self.headers))
+        took = []
         try:
             for _ in range(_MEASUREMENTS):
                 started = time.monotonic()

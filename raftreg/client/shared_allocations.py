@@ -62,7 +62,9 @@ class SharedAllocations:
             asyncio.get_running_loop().call_soon(self._send_waiting)
 
     def _send_waiting(self) -> None:
-        callers, total, now = deque[_Caller](), 0, time.monotonic()
+        callers = deque[_Caller]()
+        total = 0
+        now = time.monotonic()
         while self._waiting and total + self._waiting[0][0] <= IDS_PER_COMMAND_MAX:
             count, deadline, result = caller = self._waiting.popleft()
             if result.done():  # cancelled

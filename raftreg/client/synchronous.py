@@ -161,7 +161,8 @@ class SyncPrefetchedIds:
     """`PrefetchedIds` for `next`. Threads may share it. After `fork`, the child fetches a reserve of its own."""
 
     def __init__(self, client: SyncClient, reserve: int) -> None:
-        self._client, self._reserve = client, reserve
+        self._client = client
+        self._reserve = reserve
         self._by_process: dict[object, PrefetchedIds] = {}
         self._own()
 

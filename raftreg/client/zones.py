@@ -136,10 +136,13 @@ class ZoneRequests(Requests):
         Heartbeats with `is_regular` share a WebSocket, which stays open. With `relay`, a follower or observer responds
         if one can. Raises GatewayTooOld if the level in force is higher.
         """
-        body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
-        fields, path = msgspec.to_builtins(report), path_of("zones", zone, "heartbeat")
+        body = {"gateway": gateway, "level": level}
+        answered = dict[str, str]()
+        fields = msgspec.to_builtins(report)
+        path = path_of("zones", zone, "heartbeat")
         if relay:
-            began, deadline_s = time.monotonic(), self._deadline_s if deadline_s is None else deadline_s
+            began = time.monotonic()
+            deadline_s = self._deadline_s if deadline_s is None else deadline_s
             attempt = Attempt(
                 "POST",
                 f"{wire.PREFIX}/{path}",
@@ -252,7 +255,8 @@ def _state(answered: Mapping[str, str]) -> AppliedState | None:
     staleness = answered.get(wire.HEADER_STALENESS)
     if staleness is None:
         return None
-    epoch, revision = int(answered[wire.HEADER_EPOCH]), int(answered[wire.HEADER_REVISION])
+    epoch = int(answered[wire.HEADER_EPOCH])
+    revision = int(answered[wire.HEADER_REVISION])
     # The header is rounded to milliseconds. The staleness may be too high, but not too low.
     state: AppliedState = {"epoch": epoch, "revision": revision, "staleness_s": float(staleness) + 0.0005}
     if wire.HEADER_CLUSTER in answered:

@@ -83,7 +83,8 @@ def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
 
 def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, str]) -> list[Document]:
     """Return the voters, then learners and observers. `connected` and `lag` are by the leader's word."""
-    voters, learners = best["voters"]["names"], best["voters"]["learners"]
+    voters = best["voters"]["names"]
+    learners = best["voters"]["learners"]
     links = best["peers"] | best["observers"] if best["role"] == "leader" else None
     others = sorted({*learners, *best["observers"], *statuses} - {*voters})
     peers = []

@@ -26,7 +26,8 @@ class ServerSummary:
     """Makes the summary for all pages, with a bounded part of the peer's time."""
 
     def __init__(self, view: Callable[[], View], now_us: Callable[[], int]) -> None:
-        self._view, self._now_us = view, now_us
+        self._view = view
+        self._now_us = now_us
         self._last: Document = {}
         self._reused_until = float("-inf")
 

@@ -307,7 +307,8 @@ def subject_in(certificate: x509.Certificate) -> Subject:
 def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
     """Why the dates of the certificate from this file keep a process from connecting, now or soon."""
     now = datetime.datetime.now(datetime.UTC)
-    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    begin = certificate.not_valid_before_utc
+    end = certificate.not_valid_after_utc
     clock = f"this machine's clock says {now.date()}"
     if now < begin:
         return f"the certificate {file} is valid from {begin.date()} on: {clock}"

@@ -44,7 +44,8 @@ def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
     if not peercert:
         return None
     fields = {key: value for part in peercert.get("subject", ()) for key, value in part}
-    name, role = fields.get("commonName"), fields.get("organizationalUnitName")
+    name = fields.get("commonName")
+    role = fields.get("organizationalUnitName")
     if name is None or role not in ROLES:
         return None
     incarnation = fields.get("serialNumber", "1")

@@ -38,7 +38,8 @@ logger = logging.getLogger(__name__)
 CHECK_S = 1.0
 """How often the files and the clock are looked at: an operator who has copied new files waits for that."""
 # A renewal has years of time, and a zone may be cut off for months.
-_RETRY_MIN_S, _RETRY_MAX_S = 2.0, 600.0
+_RETRY_MIN_S = 2.0
+_RETRY_MAX_S = 600.0
 
 Ask = Callable[[], Awaitable[bytes]]
 """Gets a renewed certificate from the registry. Raises RegistryError."""
@@ -82,7 +83,9 @@ class _Following(ssl.SSLContext):
     """Makes each connection with the context of the latest files. Those that are open keep theirs."""
 
     def __init__(self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> None:
-        self.make, self.current, self._vet = make, make(), vet
+        self.make = make
+        self.current = make()
+        self._vet = vet
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         made = self.current.wrap_bio(*arguments, **options)
@@ -187,11 +190,13 @@ class Holder:
     async def run(self, ask: Ask | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
         """Follow the files, and renew when that is due; never returns. A voter signs for itself, and at once if one of
         its `hosts` is not in its certificate. Others `ask`."""
-        backoff, again_at = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True), 0.0
+        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True)
+        again_at = 0.0
         while True:
             self.reload()
             if not self._is_due(hosts()):
-                self._unrenewed, again_at = None, 0.0
+                self._unrenewed = None
+                again_at = 0.0
                 backoff.reset()
             elif time.monotonic() >= again_at and self._unusable is None:
                 try:
@@ -256,7 +261,8 @@ class Holder:
         logger.info("the new certificate %s is in use; it ends on %s", self._files.cert, end, extra=STATE_CHANGE)
 
     def _check_successor(self, loaded: Loaded) -> None:
-        before, now = certificates.subject_in(self._loaded.certificate), certificates.subject_in(loaded.origin)
+        before = certificates.subject_in(self._loaded.certificate)
+        now = certificates.subject_in(loaded.origin)
         if now != before:
             raise ValueError(f"it names {now}, not {before}; restart this process if that is intended")
 
@@ -271,7 +277,8 @@ class Holder:
 
     def problem(self) -> str | None:
         """What keeps this process from connecting, now or later; None: all is well."""
-        own, files = self._loaded.certificate, self._files
+        own = self._loaded.certificate
+        files = self._files
         try:
             subject, issued_us = certificates.subject_in(own), lineage.issued_us(self._loaded.origin)
             revocation = self.revocation(subject.role, subject.name, issued_us)

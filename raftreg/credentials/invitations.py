@@ -63,7 +63,8 @@ def claim_of(directory: Path, join: str) -> Iterator[str]:
     """Yield the claim of `directory` to an invitation. If the block fails, what was made for it is removed."""
     directory = directory.resolve()
     file = directory / CLAIM_FILE
-    was_there, has_secret = directory.exists(), file.exists() and file.stat().st_size > 0
+    was_there = directory.exists()
+    has_secret = file.exists() and file.stat().st_size > 0
     if not has_secret:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         file.unlink(missing_ok=True)

@@ -17,7 +17,8 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding
 
-_ISSUED, _ORIGIN = "urn:raftreg:issued:", "urn:raftreg:origin:"
+_ISSUED = "urn:raftreg:issued:"
+_ORIGIN = "urn:raftreg:origin:"
 # A renewal has less than 2 KB. Processes remember those that they have seen, and a voter can sign any number of them.
 _RENEWAL_BYTES_MAX = 8 << 10
 

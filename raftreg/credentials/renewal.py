@@ -56,7 +56,8 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         _ = renewed.extensions, renewed.signature_hash_algorithm, issuer.extensions  # they are parsed at first use
     except Exception:  # the parser has many kinds of errors
         raise ValueError("the answer is not a certificate with that of its issuer") from None
-    origin, authority = lineage.origin_of(own, authorities), lineage.signer_of(issuer, authorities)
+    origin = lineage.origin_of(own, authorities)
+    authority = lineage.signer_of(issuer, authorities)
     if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
         raise ValueError("this machine's ca.pem does not allow renewals: copy the one of `raftreg certificate extend`")
     if not (
@@ -79,7 +80,8 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
 def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
     """Raise ValueError unless a handshake with `pem` in the place of cert.pem succeeds: OpenSSL refuses encodings that
     the parser of `check` accepts. Raises OSError if `directory`, by default that of cert.pem, is not writable."""
-    dialling, listening = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     dialling.check_hostname, dialling.verify_mode, listening.verify_mode = False, ssl.CERT_NONE, ssl.CERT_REQUIRED
     with tempfile.NamedTemporaryFile(
         dir=directory or files.cert.resolve().parent, prefix=".trial-", buffering=0

@@ -15,7 +15,10 @@ class Addresses:
     """`raft` and `api` are the configured addresses, by name."""
 
     def __init__(self, name: str, members: Members, raft: Mapping[str, str], api: Mapping[str, str]) -> None:
-        self._name, self._members, self._raft, self._api = name, members, raft, api
+        self._name = name
+        self._members = members
+        self._raft = raft
+        self._api = api
         self.news = ""
         """For clients, once the voters have changed: their names, with =URL if they were added or moved. In a later
         generation there may be others than clients know, with ~URL as this peer is configured."""

@@ -46,7 +46,11 @@ class Founding:
         permit: Path | None = None,
     ) -> None:
         self._permit = permit
-        self._name, self._own, self.holder, self.connections, self._program = name, own, holder, connections, program
+        self._name = name
+        self._own = own
+        self.holder = holder
+        self.connections = connections
+        self._program = program
         self._others = {other: address for other, address in sorted(peers.items()) if other != name}
         self._told_a_founder = False
         self._accepted: dict[FrameProtocol, None] = {}  # ordered, so that a simulation can be repeated

@@ -33,7 +33,8 @@ HELLO_BYTES_MAX = 64 << 10
 # Several times within the shortest election timeout.
 _POLL_PERIOD_S = 0.1
 
-PEER, OBSERVER = "peer", "observer"
+PEER = "peer"
+OBSERVER = "observer"
 
 
 @dataclass(frozen=True)
@@ -69,7 +70,9 @@ class FrameProtocol(asyncio.Protocol):
 
     def accept(self, peer: str, on_frame: Callable[[FrameProtocol, Message], None], frame_bytes_max: int) -> None:
         """The hello was accepted: the frames that follow are those of `peer`."""
-        self.peer, self._on_frame, self._frame_bytes_max = peer, on_frame, frame_bytes_max
+        self.peer = peer
+        self._on_frame = on_frame
+        self._frame_bytes_max = frame_bytes_max
 
     def compress(self, from_round_trip_s: float = 0.0) -> None:
         """Compress large frames from now on, whenever the round trip is at least this long."""
@@ -253,7 +256,8 @@ PING = Ping(type="ping")
 
 def hello_of(raft: RaftNode, levels: FeatureLevels, address: str) -> HelloFrame:
     """The hello of this peer, as of now; `address`: see HelloFrame."""
-    identity, disk = raft.store.identity, raft.hellos.own()
+    identity = raft.store.identity
+    disk = raft.hellos.own()
     return HelloFrame(
         type="hello",
         protocol=PROTOCOL,

@@ -47,9 +47,14 @@ class VoterLinks:
         timing: Timing,
         wake: Callable[[], None],
     ) -> None:
-        self._raft, self._network, self._levels = raft, network, levels
-        self._addresses, self._client_ssl = addresses, client_ssl
-        self._limits, self._timing, self._wake = limits, timing, wake
+        self._raft = raft
+        self._network = network
+        self._levels = levels
+        self._addresses = addresses
+        self._client_ssl = client_ssl
+        self._limits = limits
+        self._timing = timing
+        self._wake = wake
         self._refusals: dict[str, str] = {}
         self._dialled: dict[str, tuple[tuple[str, ...], asyncio.Task[None]]] = {}
 

@@ -25,8 +25,11 @@ class ObserverLinks:
     def __init__(
         self, raft: RaftNode, network: LinkNetwork, limits: Limits, timing: Timing, wake: Callable[[], None]
     ) -> None:
-        self._raft, self._network = raft, network
-        self._limits, self._timing, self._wake = limits, timing, wake
+        self._raft = raft
+        self._network = network
+        self._limits = limits
+        self._timing = timing
+        self._wake = wake
         self._levels: dict[str, int] = {}
 
     def refusal(self, name: str) -> str | None:

@@ -26,7 +26,8 @@ logger = logging.getLogger(__name__)
 PULSE = "pulse"
 """The type of the first frame on such a connection. It is repeated so that firewalls keep an idle one open."""
 _REPEAT_S = 10.0
-_DIAL_MAX_S, _DIAL_RETRY_S = 10.0, 0.2
+_DIAL_MAX_S = 10.0
+_DIAL_RETRY_S = 0.2
 _BUFFER_BYTES_MAX = 64 << 10
 # Between two pulses, the threads of a process whose event loop hangs use less CPU time.
 _COMPUTING_MIN_S = 0.001
@@ -57,7 +58,9 @@ class Pulse:
     """Every `period_s` the thread calls `report`, and sends what that returns. The methods are for the event loop."""
 
     def __init__(self, tls: ssl.SSLContext, period_s: float, report: Callable[[], Busy | None]) -> None:
-        self._tls, self._period_s, self._report = tls, period_s, report
+        self._tls = tls
+        self._period_s = period_s
+        self._report = report
         # Name and address for each open link. The thread reads it, so it is replaced and never changed.
         self._targets: dict[FrameProtocol, tuple[str, str]] = {}
         self._is_stopped = False

@@ -100,11 +100,21 @@ class PeerLinks:
         pulse: Pulse | None = None,
         standing: Callable[[str], Standing] | None = None,
     ) -> None:
-        self._pulse, self._stalled_s, self._standing = pulse, 0.0, standing
-        self._raft, self._network, self._levels = raft, network, levels
-        self._addresses, self._listen, self._program = addresses, listen, raft.store.program
-        self._client_ssl, self._server_ssl, self._connections = client_ssl, server_ssl, connections
-        self._limits, self._timing, self._wake = limits, timing, wake
+        self._pulse = pulse
+        self._stalled_s = 0.0
+        self._standing = standing
+        self._raft = raft
+        self._network = network
+        self._levels = levels
+        self._addresses = addresses
+        self._listen = listen
+        self._program = raft.store.program
+        self._client_ssl = client_ssl
+        self._server_ssl = server_ssl
+        self._connections = connections
+        self._limits = limits
+        self._timing = timing
+        self._wake = wake
         self._peers: dict[str, _Peer] = {}
         self.removed: str | None = None
         """Why this peer has to stop for good, in the words of another one."""
@@ -211,7 +221,9 @@ class PeerLinks:
 
     def check(self) -> None:
         """Ping links on which nothing was sent, and break links that are silent. Call it once per `tick_s`."""
-        at, stalled_before_s, self._stalled_s = now(), self._stalled_s, self._raft.stalls.total_s
+        at = now()
+        stalled_before_s = self._stalled_s
+        self._stalled_s = self._raft.stalls.total_s
         self._follow_members()
         self._observers.check()
         self._raft.pace.expect_stalls([name for name, peer in self._peers.items() if peer.up and peer.lacks_pulse])
@@ -282,7 +294,8 @@ class PeerLinks:
             except Exception:
                 logger.exception("dialling %s failed; it is tried again", name)
             else:
-                timeouts, self._peers[name].unreachable = 0, None
+                timeouts = 0
+                self._peers[name].unreachable = None
                 if link is not None:
                     stall_s = link.stall_s()
                     await self._serve_outbound(name, link)
@@ -391,7 +404,8 @@ class PeerLinks:
         self._without_hello.pop(link, None)
         self._connections.keep(link)
         link.accept(name, self._on_pulse, HELLO_BYTES_MAX)
-        older, peer.pulse = peer.pulse, link
+        older = peer.pulse
+        peer.pulse = link
         if older is not None:
             older.abort()
 
@@ -407,7 +421,8 @@ class PeerLinks:
     def _on_hello(self, link: FrameProtocol, hello: Message) -> None:
         observer = link.certified_name(OBSERVER)
         name = link.certified_name() if observer is None else observer
-        error, removed = self._objection(name, observer, hello), False
+        error = self._objection(name, observer, hello)
+        removed = False
         if error is None and observer is None and name is not None:
             removed = self._is_removed(name, link)
             if not removed:
@@ -417,7 +432,8 @@ class PeerLinks:
             error = _REMOVED.format(name=name, program=self._program) if removed else self._stranger(name)
         if error is not None or name is None:
             logger.warning("hello of %s refused: %s", name or "an unknown peer", error)
-            refusal, identity = HelloAck(type="hello_ack", error=error, removed=removed), self._raft.store.identity
+            refusal = HelloAck(type="hello_ack", error=error, removed=removed)
+            identity = self._raft.store.identity
             if hello.get("cluster_id") == identity.cluster_id:
                 refusal["epoch"] = identity.epoch
             link.finish(refusal)
@@ -451,7 +467,8 @@ class PeerLinks:
 
     def _close_older(self, name: str) -> None:
         """Close the older connection of a voter, and drop what it still holds, before the new one is served."""
-        older, self._peers[name].inbound = self._peers[name].inbound, None
+        older = self._peers[name].inbound
+        self._peers[name].inbound = None
         self._update(name)
         if older is not None:
             older.abort()

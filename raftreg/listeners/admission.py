@@ -37,7 +37,9 @@ class Admission:
     def __init__(
         self, api: str, answers: Answers, metrics: RequestMetrics | None = None, *, reads: Collection[str] = ()
     ) -> None:
-        self._answers, self._connections, self._counts = answers, answers.connections, metrics
+        self._answers = answers
+        self._connections = answers.connections
+        self._counts = metrics
         self._log = request_log.RequestLog(api, reads)
         self._routes: dict[web.AbstractRoute, Route] = {}
         self._urls: dict[tuple[str, str], tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
@@ -86,7 +88,8 @@ class Admission:
     async def _routed(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if (other := self.rewritten(request)) is not None:
             return await request.app._handle(other)
-        match, url = request.match_info, request._message.path
+        match = request.match_info
+        url = request._message.path
         route = self._routes.get(match.route) or self._route(match.route)
         comes_again = request.method == "GET" or not match  # other URLs that name something are used once
         # Requests share the match, which only an application within another one changes.

@@ -30,7 +30,8 @@ class LongResponse(web.StreamResponse):
 
     def __init__(self, pieces: list[bytes], content_type: str) -> None:
         super().__init__()
-        self.content_type, self.content_length = content_type, sum(map(len, pieces))
+        self.content_type = content_type
+        self.content_length = sum(map(len, pieces))
         self.pieces = pieces
 
 
@@ -38,7 +39,8 @@ class Answers:
     """The answers of a process that are in memory until their clients have read them."""
 
     def __init__(self, connections: Connections, limits: ListenerLimits) -> None:
-        self.connections, self._limits = connections, limits
+        self.connections = connections
+        self._limits = limits
         self._bytes = Shares(limits.answers_max_bytes)
 
     def has_room(self, request: web.Request, response: web.StreamResponse) -> bool:
@@ -50,7 +52,8 @@ class Answers:
         """Send an answer whose handler has not begun it. The connection of a client that reads too slowly ends."""
         if response.prepared:
             return
-        size, limits = response.content_length or 0, self._limits
+        size = response.content_length or 0
+        limits = self._limits
         try:
             is_in_memory = isinstance(response, web.Response) and isinstance(response.body, bytes | None)
             if is_in_memory and size <= _SHORT_BYTES and _idle_transport(request) is not None:
@@ -77,7 +80,10 @@ def sent_at_once(
 
     The bytes are those that aiohttp would send, through ten coroutines. `stamp` stands for `on_response_prepare`.
     """
-    body, headers, message, status = response._body, response._headers, request._message, response._status
+    body = response._body
+    headers = response._headers
+    message = request._message
+    status = response._status
     is_usual = (
         isinstance(body, bytes)
         and len(body) <= _SHORT_BYTES
@@ -121,7 +127,8 @@ async def _write_in_pieces(response: web.StreamResponse) -> None:
             await give_way()
     if not isinstance(response, web.Response) or not isinstance(response.body, bytes):
         return
-    body, at = response.body, 0
+    body = response.body
+    at = 0
     while len(body) - at > _PIECE_BYTES:
         await response.write(body[at : at + _PIECE_BYTES])
         await asyncio.sleep(0)

@@ -100,7 +100,8 @@ class _Socket(socket.socket):
         return descriptor
 
     def _report(self) -> None:
-        report, self._on_closed = self._on_closed, None
+        report = self._on_closed
+        self._on_closed = None
         if report is not None:
             report()
 
@@ -184,7 +185,9 @@ class Connections:
                 files,
                 2 * limits.connections_max,
             )
-        self._strangers, self._checked, self._known = _Group(), _Group(), _Group()
+        self._strangers = _Group()
+        self._checked = _Group()
+        self._known = _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
         alone_max = requests_at_once + _MORE_IF_ALONE
@@ -369,7 +372,8 @@ class Connections:
         if connection.is_over or connection.owner == caller:
             return
         self._leave(connection)
-        connection.owner, connection.is_known = caller, True
+        connection.owner = caller
+        connection.is_known = True
         self._join(connection)
         self._bound(connection, self._caller_max, "connections_caller_max")
 
@@ -390,7 +394,8 @@ class Connections:
         connection.update()
 
     def _leave(self, connection: _Connection) -> None:
-        groups, connection.groups = connection.groups, ()
+        groups = connection.groups
+        connection.groups = ()
         for group in groups:
             group.open -= 1
             group.unused.pop(connection, None)
@@ -455,7 +460,8 @@ class Connections:
 
     def _report(self, owner: str) -> None:
         """Log what was closed, except for idle connections and at a stop: those are normal."""
-        now, new = time.monotonic(), self.closed - self._reported
+        now = time.monotonic()
+        new = self.closed - self._reported
         del new[_IDLE], new["shutdown"]
         if not new or now < self._reported_at + _REPORT_S:
             return
@@ -481,7 +487,9 @@ class Listener:
     """The listening sockets of one address. A name may have several."""
 
     def __init__(self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None) -> None:
-        self._connections, self._factory, self._tls = connections, factory, tls
+        self._connections = connections
+        self._factory = factory
+        self._tls = tls
         self._handshakes: set[asyncio.Task[None]] = set()
         self._left_waiting_at: float | None = None  # the last iteration accepted as many as it may
         self.sockets: list[socket.socket] = []
@@ -503,7 +511,8 @@ class Listener:
             asyncio.get_running_loop().add_reader(own, self._accept, own)
 
     def _accept(self, own: socket.socket) -> None:
-        since, self._left_waiting_at = self._left_waiting_at, None
+        since = self._left_waiting_at
+        self._left_waiting_at = None
         for _ in range(_ACCEPTS_MAX + (0 if since is None else spare_turns(since))):
             try:
                 accepted, address = own.accept()
@@ -522,7 +531,8 @@ class Listener:
 
     def close(self) -> None:
         """Accept no more connections. Those that are open go on."""
-        sockets, self.sockets = self.sockets, []
+        sockets = self.sockets
+        self.sockets = []
         for own in sockets:
             asyncio.get_running_loop().remove_reader(own)
             own.close()
@@ -537,7 +547,8 @@ class Site(web.BaseSite):
         self, runner: web.AppRunner, connections: Connections, address: tuple[str, int], tls: ssl.SSLContext | None
     ) -> None:
         super().__init__(runner, ssl_context=tls, backlog=_BACKLOG)
-        self._connections, self._address = connections, address
+        self._connections = connections
+        self._address = address
         malformed.log_briefly()
 
     @property

@@ -48,7 +48,8 @@ class Loop(uvloop.Loop):
 def _is_lost_connection(context: dict[str, Any]) -> bool:
     """TLS, or aiohttp's task for the body of a request, had something to send when the socket was closed. The user of
     the connection gets an error of its own."""
-    error, task = context.get("exception"), context.get("future")
+    error = context.get("exception")
+    task = context.get("future")
     if isinstance(task, asyncio.Task) and isinstance(error, ConnectionResetError):
         return getattr(task.get_coro(), "__qualname__", "") == "ClientRequest.write_bytes"
     return str(error).endswith("the handler is closed") and context.get("message") == "Fatal error on SSL protocol"
@@ -67,7 +68,8 @@ class Ending(asyncio.Protocol):
     """Stands between a connection and aiohttp's client. `is_broken`: the connection has ended with an error."""
 
     def __init__(self, transport: asyncio.Transport, client: ResponseHandler) -> None:
-        self._transport, self._client = transport, client
+        self._transport = transport
+        self._client = client
         self.tls = transport.get_extra_info("ssl_object")
         self.is_broken = False
 

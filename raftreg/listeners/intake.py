@@ -34,7 +34,8 @@ class Parsing:
     `inputs_at_once` of its connections, or up to `alone_max` while it is the only caller."""
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
-        self.turns, self.inputs = Turns(1), Turns(inputs_at_once, alone_max=alone_max)
+        self.turns = Turns(1)
+        self.inputs = Turns(inputs_at_once, alone_max=alone_max)
         self.arrivals = 0
         self._used_s: dict[str, float] = {}
 
@@ -57,7 +58,10 @@ class Intake(asyncio.Protocol):
         caller: Callable[[], str],
         on_input: Callable[[], None] = lambda: None,
     ) -> None:
-        self._protocol, self._parsing, self._caller, self._on_input = protocol, parsing, caller, on_input
+        self._protocol = protocol
+        self._parsing = parsing
+        self._caller = caller
+        self._on_input = on_input
         self._transport: asyncio.Transport | None = None
         self._waiting = b""
         self._working: asyncio.Task[None] | None = None
@@ -86,7 +90,8 @@ class Intake(asyncio.Protocol):
 
     def _begin(self) -> None:
         if len(self._waiting) <= _REQUEST_BYTES:
-            data, self._waiting = self._waiting, b""
+            data = self._waiting
+            self._waiting = b""
             self._protocol.data_received(data)
             malformed.forget_frames(self._protocol)
         elif not self._parsing.is_over(self._caller()):
@@ -111,7 +116,11 @@ class Intake(asyncio.Protocol):
         """Parse what waits, for one turn."""
         # Not the thread's own clock: reading it invites the kernel to preempt the loop, with the interpreter's lock.
         clock = time.perf_counter
-        data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, clock(), 0.0
+        data = self._waiting
+        at = 0
+        piece = _PIECE_MIN_BYTES
+        began = clock()
+        used_s = 0.0
         if len(data) > _PIECE_MAX_BYTES and self._is_quick(data):
             piece = len(data)
         while at < len(data) and used_s < _TURN_S:

@@ -70,7 +70,8 @@ class MalformedRequests(logging.Filter):
             "requests that can't be parsed: %d, the last one from %s: %s",
             (self._count, address, reason),
         )
-        record.levelno, record.levelname = logging.WARNING, "WARNING"
+        record.levelno = logging.WARNING
+        record.levelname = "WARNING"
         record.exc_info = record.exc_text = None
         self._count = 0
         return True

@@ -84,7 +84,8 @@ class RequestMetrics(Collector):
     """
 
     def __init__(self, prefix: str, streams: Collection[str]) -> None:
-        self._prefix, self._streams = prefix, streams
+        self._prefix = prefix
+        self._streams = streams
         self._answers: Tally[tuple[str, int]] = Tally()
         self._buckets: dict[str, list[int]] = {}
         self._sums_s: dict[str, float] = {}
@@ -116,7 +117,8 @@ class ConnectionMetrics(Collector):
     """Open connections, and those that were closed here, by reason."""
 
     def __init__(self, package: str, connections: Connections) -> None:
-        self._package, self._connections = package, connections
+        self._package = package
+        self._connections = connections
 
     def collect(self) -> Iterator[Metric]:
         """Return the values of now."""

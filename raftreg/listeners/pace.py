@@ -23,7 +23,8 @@ async def incoming(
 
     Waiting uses up the time left, and each byte gives some of it back.
     """
-    clock, left_s = asyncio.get_running_loop().time, idle_max_s
+    clock = asyncio.get_running_loop().time
+    left_s = idle_max_s
     while True:
         began = clock()
         async with asyncio.timeout(left_s):
@@ -67,13 +68,17 @@ class _Watch:
     def __init__(
         self, transport: asyncio.BaseTransport | None, limit: asyncio.Timeout, period_s: float, bytes_min: float
     ) -> None:
-        self._transport, self._limit, self._period_s, self._bytes_min = transport, limit, period_s, bytes_min
+        self._transport = transport
+        self._limit = limit
+        self._period_s = period_s
+        self._bytes_min = bytes_min
         self._acked = _acked(transport)
         self.timer = asyncio.get_running_loop().call_later(period_s, self._check)
 
     def _check(self) -> None:
         loop = asyncio.get_running_loop()
-        before, self._acked = self._acked, _acked(self._transport)
+        before = self._acked
+        self._acked = _acked(self._transport)
         if self._acked - before < self._bytes_min:
             self._limit.reschedule(loop.time())
         else:

@@ -61,6 +61,7 @@ class Precedence:
             self._first.clear()
             self._ends_at, self._left = None, _ITERATIONS if self._left else 1
         elif not self._left and self._first:
-            self._ends_at, self._left = self._clock() + _PAUSE_MAX_S, _ITERATIONS
+            self._ends_at = self._clock() + _PAUSE_MAX_S
+            self._left = _ITERATIONS
         if self._left:
             asyncio.get_running_loop().call_soon(self._count)

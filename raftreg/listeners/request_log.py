@@ -89,7 +89,8 @@ class RequestLog:
     performance counter."""
 
     def __init__(self, api: str, reads: Collection[str]) -> None:
-        self._api, self._reads = api, reads
+        self._api = api
+        self._reads = reads
 
     def answered(self, request: web.Request, response: web.StreamResponse, began: float) -> None:
         is_plain_read = request.method in _READS and response.status < 400 and "broken" not in notes_of(request)
@@ -105,10 +106,12 @@ class RequestLog:
             self._write(request, None, began)
 
     def _write(self, request: web.Request, response: web.StreamResponse | None, began: float) -> None:
-        notes, status = notes_of(request), None if response is None else response.status
+        notes = notes_of(request)
+        status = None if response is None else response.status
         resource = request.match_info.route.resource
         is_read = request.method in _READS or (resource is not None and resource.canonical in self._reads)
-        path, cut = request.rel_url.raw_path[:_PATH_CHARS_MAX], notes.pop("broken", None)
+        path = request.rel_url.raw_path[:_PATH_CHARS_MAX]
+        cut = notes.pop("broken", None)
         outcome = notes.pop("outcome", None) or _outcome(path, status, is_read=is_read, is_cut=cut is not None)
         if outcome == "read" and not logs.REQUESTS.isEnabledFor(logging.DEBUG):
             return

@@ -57,7 +57,9 @@ class _Taken:
     __slots__ = ("_caller", "_count", "_shares")
 
     def __init__(self, shares: Shares, caller: str, count: int) -> None:
-        self._shares, self._caller, self._count = shares, caller, count
+        self._shares = shares
+        self._caller = caller
+        self._count = count
 
     def __enter__(self) -> None:
         self._shares.take(self._caller, self._count)

@@ -42,8 +42,11 @@ class Turns:
         alone_max: int = 0,
         holds: Callable[[str], bool] | None = None,
     ) -> None:
-        self._at_once, self._every_s, self._short = at_once, every_s, short
-        self._alone_max, self._holds = max(at_once, alone_max), holds
+        self._at_once = at_once
+        self._every_s = every_s
+        self._short = short
+        self._alone_max = max(at_once, alone_max)
+        self._holds = holds
         self._last, self._run = "", 0  # who had the last turn, and how many in a row
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
@@ -87,7 +90,8 @@ class Turns:
         if self._holds and self._holds(caller):
             asyncio.get_running_loop().call_soon(self._next, caller, since)
             return
-        begun, spare = 0, spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
+        begun = 0
+        spare = spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
         allowed = self._allowed(caller) + spare
         while waiting and begun < allowed:
             turn = waiting.popleft()

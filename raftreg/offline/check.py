@@ -71,7 +71,9 @@ def _check_log(store: Store, report: Report) -> None:
 
 
 def _check_rows(store: Store, report: Report, progress: Callable[[int, int], None]) -> None:
-    view, run, total = store.view(), Pass(), store.state_rows()
+    view = store.view()
+    run = Pass()
+    total = store.state_rows()
     try:
         # The next start builds the index of data keys anew if an earlier release wrote the state.
         data_keys = read_head(view).rules is not Rules.UNKNOWN

@@ -31,7 +31,8 @@ from raftreg.wan import outgoing
 
 GATEWAYS = "gateways"
 DEFAULT_PEER = "a"
-DEFAULT_RAFT, DEFAULT_API = "127.0.0.1:9590", "127.0.0.1:9591"
+DEFAULT_RAFT = "127.0.0.1:9590"
+DEFAULT_API = "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
 _REVOKED = "revoked"

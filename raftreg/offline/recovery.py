@@ -175,7 +175,8 @@ def losses(found: StoredPeer) -> list[str]:
 def is_begun(found: StoredPeer, voters: Sequence[str]) -> bool:
     """Whether this survivor was recovered, alone or with these voters, and has applied nothing since: then running the
     command again only completes it."""
-    alone, identity = (found.identity.peer,), found.identity
+    alone = (found.identity.peer,)
+    identity = found.identity
     grown = identity.previous_peers == alone and identity.peers == tuple(sorted(voters))
     if identity.epoch == 1 or not (identity.peers == alone or grown):
         return False
@@ -241,7 +242,8 @@ def begin_epoch(
     """Make a stopped peer the only voter of `epoch`. Uncertain entries get the one before. The other voters, and
     `others`, count as removed: their certificates are no longer valid. The caller commits."""
     incarnation = owner.identity.incarnation
-    before, members = present_identity(owner), Members(owner, Journal(owner)).effect
+    before = present_identity(owner)
+    members = Members(owner, Journal(owner)).effect
     own = members.members.get(before.peer)
     committed = max(owner.commit_index(), machine.applied_index(owner.view()))
     uncertain = [entry.command for entry in owner.log_after(committed)]

@@ -120,7 +120,8 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
 
 
 def _check(configured: Configured, status: Status) -> None:
-    settings, voters = configured.settings, status["voters"]
+    settings = configured.settings
+    voters = status["voters"]
     names = tuple(sorted([*voters["names"], *voters["learners"]]))
     if not settings.observer and settings.name not in names:
         raise InitError(

@@ -226,7 +226,8 @@ def _check_votes(change: Change) -> None:
 
 
 def _check_stored(change: Change, peer: StoredPeer) -> None:
-    identity, origin = peer.identity, change.origin
+    identity = peer.identity
+    origin = change.origin
     if origin is None:
         return
     if _origin_of(identity) == origin:
@@ -340,7 +341,8 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
 
 def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...] = ()) -> None:
     """Bring the store of a stopped peer to the next generation, in one transaction."""
-    identity, names = present_identity(owner), tuple(sorted(names))
+    identity = present_identity(owner)
+    names = tuple(sorted(names))
     members = Members(owner, Journal(owner)).effect
     gone = {name: member.incarnation for name, member in members.members.items() if name not in names}
     positions = {name: position for name, position in owner.positions().items() if name in names}
@@ -362,7 +364,8 @@ def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...
 
 def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:
     """Put the new addresses into a peer's configuration, atomically; its other settings are kept."""
-    file, settings = configured.file, configured.settings
+    file = configured.file
+    settings = configured.settings
     own = next(peer for peer in peers if peer.name == settings.name)
     scheme = "https" if settings.api_tls else "http"
     raft_before = settings.raft_peers.get(own.name)

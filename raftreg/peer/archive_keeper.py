@@ -36,8 +36,10 @@ _CHECK_PERIOD_S = 1.0
 # One file in this time: a week for the files of a million deletes a day.
 _SCRUB_STEP_S = 60.0
 # At most 12 MiB/s, so that the log keeps most of a link.
-_PIECE_BYTES, _PIECE_PAUSE_S = 256 * 1024, 0.02
-_ANSWER_S, _RECORD_S = 30.0, 2.0
+_PIECE_BYTES = 256 * 1024
+_PIECE_PAUSE_S = 0.02
+_ANSWER_S = 30.0
+_RECORD_S = 2.0
 _THREADS_MAX = 3  # each may hold a whole file
 
 
@@ -45,12 +47,14 @@ class ArchiveKeeper:
     """`run` is a task of the process."""
 
     def __init__(self, peer: Peer) -> None:
-        self._peer, self._directory = peer, Directory(peer.config.data_dir)
+        self._peer = peer
+        self._directory = Directory(peer.config.data_dir)
         tls = peer.holder.api_client_context(observers=False) if peer.config.api_tls else None
         # Requests name their endpoint, since the voters change.
         self._requests = Requests([f"{'https' if tls else 'http'}://{peer.config.api_listen}"], ssl=tls, adaptive=True)
         self._threads = asyncio.Semaphore(_THREADS_MAX)
-        self._wake, self._hurry = asyncio.Event(), asyncio.Event()
+        self._wake = asyncio.Event()
+        self._hurry = asyncio.Event()
         self._totals = Totals()
         self._files: list[File] = []
         self._held: set[int] = set()  # serials
@@ -118,7 +122,8 @@ class ArchiveKeeper:
         file = archived.get_file(view, archived.serial_of(view, number))
         if file is None:
             return None
-        packed, others = await self.own_record(file, number), self._others()
+        packed = await self.own_record(file, number)
+        others = self._others()
         while packed is None and others:
             with suppress(errors.RegistryError):
                 packed = (await self._ask(others.pop(0), file, _RECORD_S, number=number))["data"]
@@ -133,14 +138,16 @@ class ArchiveKeeper:
 
     def _others(self) -> list[str]:
         """The voters and learners to ask: connected ones first, and of those the leader last."""
-        raft, names = self._peer.raft, self._peer.addresses.api().keys() - {self._peer.name}
+        raft = self._peer.raft
+        names = self._peer.addresses.api().keys() - {self._peer.name}
         return sorted(names, key=lambda name: (not raft.is_connected(name), name == raft.leader, name))
 
     async def _ask(self, name: str, file: File, timeout_s: float = _ANSWER_S, **query: int) -> dict[str, Any]:
         url = self._peer.addresses.api().get(name)
         if url is None:
             raise errors.Unreachable(f"api.peers has no URL of {name}")
-        endpoint, parameters = Endpoint(url.rstrip("/")), [(key, str(value)) for key, value in query.items()]
+        endpoint = Endpoint(url.rstrip("/"))
+        parameters = [(key, str(value)) for key, value in query.items()]
         path = f"{wire.PREFIX}/archive/{file.name}"
         attempt = Attempt("GET", path, parameters, None, dict(self._requests.headers), is_single=True)
         answer = await self._requests.once(attempt, endpoint, timeout_s)
@@ -165,12 +172,15 @@ class ArchiveKeeper:
     # -- fetching -------------------------------------------------------------------------------------------------
 
     async def _keep(self) -> None:
-        retry, due_at, seen = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S), 0.0, Totals()
+        retry = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S)
+        due_at = 0.0
+        seen = Totals()
         while True:
             totals = archived.totals(self._peer.reads.view())
             if self._wake.is_set() or totals != seen:
                 retry.reset()
-                due_at, seen = 0.0, totals
+                due_at = 0.0
+                seen = totals
             self._wake.clear()
             if totals.added and time.monotonic() >= due_at:
                 try:
@@ -184,20 +194,24 @@ class ArchiveKeeper:
 
     async def _look(self) -> None:
         view = self._peer.reads.view()
-        totals, files = archived.totals(view), archived.files(view)
+        totals = archived.totals(view)
+        files = archived.files(view)
         held: set[int] = set()
         try:
             if totals.added:
                 held = await self._in_thread(self._directory.sweep, files, totals.added)
         finally:
-            self._totals, self._files, self._held = totals, files, held
+            self._totals = totals
+            self._files = files
+            self._held = held
             self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.serial not in held}
 
     async def _fetch_missing(self) -> None:
         """The newest first, since the leader may wait for it. A long run starts again now and then: the leader may not
         have stored that file yet when it was asked."""
         again_at = time.monotonic() + _SCRUB_STEP_S
-        sources, self._why = self._others(), "it is fetching them"
+        sources = self._others()
+        self._why = "it is fetching them"
         why = "no other peer has them: take them from a backup (see the guide)"
         for file in [file for file in reversed(self._files) if file.serial not in self._held]:
             for name in list(sources):

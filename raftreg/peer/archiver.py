@@ -28,19 +28,23 @@ logger = logging.getLogger(__name__)
 
 _CHECK_PERIOD_S = 1.0
 # Each pass ends with a small file. A short `archive_after_s` shortens the pause only while there are few files.
-_PAUSE_S, _FEW_FILES = 6 * 3600.0, 1000
+_PAUSE_S = 6 * 3600.0
+_FEW_FILES = 1000
 _RETRY_MAX_S = 600.0
 _COPIES_LATE_S = 60.0
 # Clients go first: a pass takes about a quarter of the event loop.
-_READ_PAUSE_S, _MOVE_PAUSE_S = 0.005, 0.02
-_REMOVAL_LOOKS, _REMOVAL_LOOK_S = 10, 0.3
+_READ_PAUSE_S = 0.005
+_MOVE_PAUSE_S = 0.02
+_REMOVAL_LOOKS = 10
+_REMOVAL_LOOK_S = 0.3
 
 
 class Archiver:
     """`run` is a task of the process; only a leader works."""
 
     def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
-        self._peer, self._keeper = peer, keeper
+        self._peer = peer
+        self._keeper = keeper
         self._trouble: str | None = None
 
     def errors(self) -> list[str]:
@@ -49,7 +53,8 @@ class Archiver:
 
     async def run(self) -> None:
         """Check until cancelled."""
-        peer, retry = self._peer, Backoff(_CHECK_PERIOD_S, _RETRY_MAX_S)
+        peer = self._peer
+        retry = Backoff(_CHECK_PERIOD_S, _RETRY_MAX_S)
         while True:
             await asyncio.sleep(_CHECK_PERIOD_S)
             if not peer.raft.is_leader or queries.level(peer.reads.view()) < archived.LEVEL:
@@ -71,7 +76,8 @@ class Archiver:
         await self._expire()
         after: int | None = 0
         while after is not None:
-            writer, steps = Writer(), []
+            writer = Writer()
+            steps = []
             while after is not None and not writer.is_full:
                 self._require_leadership()
                 due, after = archiving.due(self._peer.reads.view(), after, until_us)
@@ -83,7 +89,8 @@ class Archiver:
                 await self._move(await asyncio.to_thread(writer.finish), steps)
 
     async def _expire(self) -> None:
-        view, keep_s = self._peer.reads.view(), int(min(self._peer.limits.history_keep_s, NUMBER_MAX))
+        view = self._peer.reads.view()
+        keep_s = int(min(self._peer.limits.history_keep_s, NUMBER_MAX))
         age_us = Context(view).age_us
         expired = [file.serial for file in archived.files(view) if archiving.is_expired(file, age_us, keep_s)]
         for start in range(0, len(expired), CONFIRMATIONS_MAX):
@@ -103,7 +110,9 @@ class Archiver:
 
     async def _until_copied(self, file: File) -> None:
         """Wait until a majority of the voters has the file, and every connected one: each may be the only survivor."""
-        raft, began, pause = self._peer.raft, time.monotonic(), Backoff(0.05, 10.0)
+        raft = self._peer.raft
+        began = time.monotonic()
+        pause = Backoff(0.05, 10.0)
         while True:
             self._require_leadership()
             if not await self._keeper.holds(file):

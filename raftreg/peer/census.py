@@ -49,7 +49,8 @@ class Zones:
 
 
 def count_zones(view: Callable[[], View]) -> Steps[Zones]:
-    found, after = Zones(), None
+    found = Zones()
+    after = None
     while True:
         rows, after = queries.list_zones(view(), after, STEP_ROWS)
         for row in rows:
@@ -64,7 +65,8 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
 
 def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
     """The images of `raftreg image lost`: those with data in zones that are away, and those without a copy."""
-    found, after = {"zone_away": 0, "no_copy": 0}, 0
+    found = {"zone_away": 0, "no_copy": 0}
+    after = 0
     while True:
         reach = Reach(view())
         images, following = queries.state_chunk(view(), after, STEP_ROWS)
@@ -127,7 +129,9 @@ class Census(Generic[Result]):
     def __init__(
         self, view: Callable[[], View], count: Callable[[Callable[[], View]], Steps[Result]], *, always: bool = False
     ) -> None:
-        self._view, self._count, self._always = view, count, always
+        self._view = view
+        self._count = count
+        self._always = always
         self._result: Result | None = None
         self._counted_revision: int | None = None
         self._asked = asyncio.Event()
@@ -144,7 +148,8 @@ class Census(Generic[Result]):
             self._asked.clear()
             revision = queries.revision(self._view())
             if self._always or revision != self._counted_revision:
-                self._result, self._counted_revision = await self._counted(), revision
+                self._result = await self._counted()
+                self._counted_revision = revision
 
     async def _counted(self) -> Result | None:
         steps = self._count(self._view)

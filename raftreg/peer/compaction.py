@@ -39,8 +39,12 @@ class ChangeCompactor:
         clock: Callable[[], float] = time.monotonic,
         now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
-        self._peer, self._revision, self._floor, self._clock = peer, revision, floor, clock
-        self._first_since, self._now_us = first_since, now_us
+        self._peer = peer
+        self._revision = revision
+        self._floor = floor
+        self._clock = clock
+        self._first_since = first_since
+        self._now_us = now_us
         self._limits = peer.config.limits
         self._seen: deque[tuple[float, int]] = deque()
         self._settled_revision = 0
@@ -57,7 +61,8 @@ class ChangeCompactor:
     async def check(self) -> None:
         """Propose the next step, if one is due."""
         view = self._peer.reads.view()
-        revision, floor = self._revision(view), self._floor(view)
+        revision = self._revision(view)
+        floor = self._floor(view)
         settled = self._settled(revision)
         if not self._peer.raft.is_leader:
             return

@@ -100,8 +100,12 @@ class Host(ABC):
         runtime: Runtime,
         shares_disk: bool = False,
     ) -> None:
-        self.name, self.store, self.limits, self.timing = store.identity.peer, store, limits, timing
-        self.holder, self.connections = endpoint.holder, endpoint.connections
+        self.name = store.identity.peer
+        self.store = store
+        self.limits = limits
+        self.timing = timing
+        self.holder = endpoint.holder
+        self.connections = endpoint.connections
         self._machine = machine
         self._removed_listeners: list[Callable[[], None]] = []
         self._is_removed = False
@@ -157,7 +161,8 @@ class Host(ABC):
         self.links = self._make_links(network, endpoint.listen)
 
     def _make_links(self, network: LinkNetwork, listen: str) -> PeerLinks | VoterLinks:
-        client_ssl, levels = self.holder.client_context(), self._machine.levels
+        client_ssl = self.holder.client_context()
+        levels = self._machine.levels
         if self.store.identity.observer:
             return VoterLinks(
                 self.raft,
@@ -298,7 +303,8 @@ class Host(ABC):
         self.raft.slowness.sample(self._ticks.blocked_s)
         if transfer := self.succession.decide():
             self._give_way(transfer.reason, transfer.to)
-        before, self._stuck_before = self._stuck_before, self._stuck()
+        before = self._stuck_before
+        self._stuck_before = self._stuck()
         if self._stuck_before not in (None, before):
             logger.error("%s", self._stuck_before)
 

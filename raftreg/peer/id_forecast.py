@@ -15,7 +15,8 @@ from raftreg.state.tables import NUMBER_MAX, View
 
 LAST_NUMBERS = {"int32": 2**31 - 1, "int53": NUMBER_MAX}
 """The last number for clients that store it in a signed 32-bit integer, and the last number of all."""
-WINDOW_S, SAMPLE_PERIOD_S = 86_400.0, 300.0
+WINDOW_S = 86_400.0
+SAMPLE_PERIOD_S = 300.0
 OBSERVED_MIN_S = 6 * 3600.0
 """A rate over less time would mean nothing: gateways take blocks of thousands of numbers, which then last for days."""
 _DAY_S = 86_400.0
@@ -25,7 +26,8 @@ class IdForecast:
     """Call `sample` after every tick in which entries were applied."""
 
     def __init__(self, view: Callable[[], View], *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._view, self._clock = view, clock
+        self._view = view
+        self._clock = clock
         # (time, numbers issued until then): those of the window, and one before.
         self._samples: deque[tuple[float, int]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 

@@ -12,7 +12,8 @@ class Integrity:
     """The integrity checks of one peer, for the API. `scrubber` is None for a state without a digest."""
 
     def __init__(self, raft: RaftNode, scrubber: Scrubber | None) -> None:
-        self._raft, self._scrubber = raft, scrubber
+        self._raft = raft
+        self._scrubber = scrubber
 
     def tick(self) -> None:
         """Continue the scrub. Call it between two ticks, once per `tick_s`."""

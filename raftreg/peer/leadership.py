@@ -56,8 +56,10 @@ class Leadership:
     """
 
     def __init__(self, raft: RaftNode, limits: Limits, *, wake: Callable[[], None], clock: Callable[[], float]) -> None:
-        self._raft, self._limits = raft, limits
-        self._wake, self._clock = wake, clock
+        self._raft = raft
+        self._limits = limits
+        self._wake = wake
+        self._clock = clock
         self._busy: list[Callable[[], bool]] = []
         self._listeners: list[Callable[[], None]] = []
         self.version = 0
@@ -146,7 +148,8 @@ class Leadership:
             self._leaderless_since = None
         elif self._leaderless_since is None:
             self._leaderless_since = self._clock()
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for waiter in waiting:
             _settle(waiter.changed, True)
         for listener in self._listeners:
@@ -171,7 +174,8 @@ class Leadership:
 
     def begin(self, to: str | None = None) -> asyncio.Future[Transferred]:
         """As `transfer`, without waiting for its end."""
-        raft, now = self._raft, self._clock()
+        raft = self._raft
+        now = self._clock()
         if not raft.is_leader:
             raise self.no_quorum() if raft.leader is None else errors.NotLeader(raft.leader)
         if to is not None and to != raft.name and to not in raft.others:
@@ -205,7 +209,8 @@ class Leadership:
     def _advance(self, transfer: _Transfer) -> None:
         """One step, after a tick: wait for the target's log, hold new commands, ask the target to stand, see it
         lead."""
-        raft, now = self._raft, self._clock()
+        raft = self._raft
+        now = self._clock()
         if not raft.is_leader:
             self._see_successor(transfer, now)
             return
@@ -236,7 +241,8 @@ class Leadership:
             self._end(transfer, "no successor was elected in time")
 
     def _end(self, transfer: _Transfer, failure: str | None = None) -> None:
-        self._transfer, self.holding = None, False
+        self._transfer = None
+        self.holding = False
         if not transfer.done.done():
             if failure is None:
                 transfer.done.set_result(self._result(transfer))

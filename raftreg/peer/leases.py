@@ -65,8 +65,11 @@ class LeaseKeeper:
         lease_s: float,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._proposer, self._reads, self._name = proposer, reads, peer_name
-        self._lease_s, self._clock = lease_s, clock
+        self._proposer = proposer
+        self._reads = reads
+        self._name = peer_name
+        self._lease_s = lease_s
+        self._clock = clock
         self._heard: dict[str, float] = {}
         self._gateways: dict[str, _Heard] = {}
         self._reports: dict[str, ZoneReport] = {}
@@ -92,14 +95,16 @@ class LeaseKeeper:
         """Renew leases for heartbeats that another peer has answered: zone, gateway, level, age in seconds and report.
         None begins a lease. Raises NotLeader, NoQuorum."""
         self._require_leader()
-        rows, now = self.zones.rows(), self._clock()
+        rows = self.zones.rows()
+        now = self._clock()
         for zone, gateway, level, age_s, report in heartbeats:
             if (row := rows.get(zone)) is not None and "retired" not in row:
                 self._note(row, gateway, level, report, now - age_s)
 
     def _note(self, row: Zone, gateway: str, level: int, report: ZoneReport | None, at: float) -> None:
         """A summary may come after a later heartbeat that took another way."""
-        zone, last = row["zone"], self._gateways.get(gateway)
+        zone = row["zone"]
+        last = self._gateways.get(gateway)
         if at >= self._heard.get(zone, at):
             self._heard[zone] = at
             if report is not None:

@@ -34,7 +34,8 @@ class LevelProposer:
         self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
     ) -> list[Result]:
         """As `Proposer.propose`."""
-        head, propose = self._head(), self._peer.proposer.propose
+        head = self._head()
+        propose = self._peer.proposer.propose
         if head.level < self._initial:
             levels = range(head.level + 1, self._initial + 1)
             raises: list[Command] = [{"op": "raise_level", "actor": {}, "level": level} for level in levels]

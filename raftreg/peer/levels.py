@@ -48,7 +48,8 @@ class Levels:
     """The feature levels as one peer knows them."""
 
     def __init__(self, peer: Peer, leases: LeaseKeeper) -> None:
-        self._peer, self._leases = peer, leases
+        self._peer = peer
+        self._leases = leases
 
     def status(self) -> Document:
         """{"in_force", "raising", "highest", "members": [{"kind", "name", "level"}]}, without gateways unless this peer
@@ -88,7 +89,8 @@ class Levels:
         return target
 
     def _members(self, gateways: dict[str, int | None]) -> list[Document]:
-        members, voters = self._peer.raft.members.effect.members, self._peer.raft.status.voters
+        members = self._peer.raft.members.effect.members
+        voters = self._peer.raft.status.voters
         peers: dict[str, int | None] = {self._peer.config.name: tables.FEATURE_LEVEL, **self._peer.links.levels()}
         return [
             *(_member("voter" if name in voters else "learner", name, peers.get(name)) for name in sorted(members)),
@@ -106,7 +108,8 @@ def _highest(members: Sequence[Document]) -> int:
 
 
 def _described(member: Document) -> str:
-    name, level = f"{member['kind']} {member['name']}", member["level"]
+    name = f"{member['kind']} {member['name']}"
+    level = member["level"]
     if level is not None:
         return f"{name} (supports {level})"
     return f"{name} (not heard since this peer leads)" if member["kind"] == "gateway" else f"{name} (away)"

@@ -61,7 +61,8 @@ class Peer(Host):
         checks: StateChecks | None = None,
         admit: Callable[[View, Sequence[Command]], None] = lambda _view, _commands: None,
     ) -> None:
-        limits, holder = config.limits, Holder(WithRenewal(config.tls, config.data_dir))
+        limits = config.limits
+        holder = Holder(WithRenewal(config.tls, config.data_dir))
         self.config = config
         self._tick_listeners: list[Callable[[float], None]] = []
         self._apply_listeners: list[Callable[[], None]] = []
@@ -79,10 +80,8 @@ class Peer(Host):
             store.close()
             raise StoreError(_wrong_kind(config))
         levels = FeatureLevels(tables.FEATURE_LEVEL, lambda: tables.read_head(store.view()).format)
-        machine, connections = (
-            StateMachine(apply, applied_index, levels, checks),
-            Connections(limits, _REQUESTS_AT_ONCE),
-        )
+        machine = StateMachine(apply, applied_index, levels, checks)
+        connections = Connections(limits, _REQUESTS_AT_ONCE)
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
         with closed_on_failure(store.close):
             super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
@@ -189,7 +188,8 @@ class Peer(Host):
 
     def status(self) -> dict[str, Any]:
         """Plain values for `/registry/v1/status`, `raftreg status` and metrics."""
-        raft, full = self.raft, self.forecast.full()
+        raft = self.raft
+        full = self.forecast.full()
         return {
             "name": self.config.name,
             "role": raft.role,

@@ -103,8 +103,14 @@ class Proposer:
         may_date: Callable[[], bool] = lambda: True,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._raft, self._limits, self._leadership, self._wake = raft, limits, leadership, wake
-        self._full, self._admit, self._now_us, self._clock = full, admit, now_us, clock
+        self._raft = raft
+        self._limits = limits
+        self._leadership = leadership
+        self._wake = wake
+        self._full = full
+        self._admit = admit
+        self._now_us = now_us
+        self._clock = clock
         self._may_date = may_date
         self._waiting: deque[_Submission] = deque()
         self._in_flight: dict[int, list[_Submission]] = {}
@@ -253,11 +259,13 @@ class Proposer:
         happen."""
         if leading:
             return
-        in_flight, self._in_flight = self._in_flight, {}
+        in_flight = self._in_flight
+        self._in_flight = {}
         for batch in in_flight.values():
             for submission in batch:
                 self._fail(submission, errors.OutcomeUnknown("leadership was lost before the commit was known"))
-        waiting, self._waiting = self._waiting, deque()
+        waiting = self._waiting
+        self._waiting = deque()
         for submission in waiting:
             self._fail(submission, _NotProposed())
 

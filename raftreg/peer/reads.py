@@ -38,8 +38,12 @@ class Reads:
         clock: Callable[[], float],
         deadline_s: float = 5.0,
     ) -> None:
-        self._raft, self._leadership, self._wake, self._clock = raft, leadership, wake, clock
-        self._waiting_max, self._deadline_s = waiting_max, deadline_s
+        self._raft = raft
+        self._leadership = leadership
+        self._wake = wake
+        self._clock = clock
+        self._waiting_max = waiting_max
+        self._deadline_s = deadline_s
         self._waiting = 0
         self._order = count()
         self._unconfirmed: list[tuple[float, float, asyncio.Future[int | None]]] = []

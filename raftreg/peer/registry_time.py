@@ -35,7 +35,10 @@ class RegistryTime:
         state_us: Callable[[], int],
         has_applied_log: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._name, self._clocks, self._wall_us, self._state_us = name, clocks, wall_us, state_us
+        self._name = name
+        self._clocks = clocks
+        self._wall_us = wall_us
+        self._state_us = state_us
         self._has_applied_log = has_applied_log
         self._known: tuple[int, float] | None = None  # a time, and when it was that
         self._from: Literal["median", "entries", "voters"] = "median"
@@ -62,7 +65,8 @@ class RegistryTime:
     def _compare(self) -> None:
         correction_s = self._clocks.correction_s()
         if correction_s is not None:
-            self._known, self._from = (self._wall_us() + round(correction_s * 1e6), now()), "voters"
+            self._known = (self._wall_us() + round(correction_s * 1e6), now())
+            self._from = "voters"
         elif self._from != "voters" and (state_us := self._state_us()):
             self._follow(state_us)
         elif self._from == "median":
@@ -70,10 +74,12 @@ class RegistryTime:
 
     def _follow(self, state_us: int) -> None:
         """Go on from the date of the latest entry, or from where the time was."""
-        is_new, self._entry_us = state_us != self._entry_us, state_us
+        is_new = state_us != self._entry_us
+        self._entry_us = state_us
         followed_us, at = self._known or (0, now())
         if self._from == "median" or abs(state_us - followed_us) > (now() - at) * 1e6:
-            self._known, self._from = (state_us, now()), "entries"
+            self._known = (state_us, now())
+            self._from = "entries"
         elif is_new and abs(state_us - self._going_on_us()) < CLOCK_SKEW_MAX_S * 1e6:  # written just now
             self._known = self._going_on_us(), now()
 

@@ -19,7 +19,8 @@ def reaches_majority(raft: RaftNode) -> bool:
 
 def why_no_leader(raft: RaftNode) -> str:
     """What keeps the voters from electing a leader, as far as this peer knows."""
-    voters, (away, recovering) = raft.status.voters, _unable(raft)
+    voters = raft.status.voters
+    (away, recovering) = _unable(raft)
     needed = len(voters) // 2 + 1
     able = len(voters) - len(away) - len(recovering)
     if not recovering or able >= needed:

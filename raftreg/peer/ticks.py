@@ -53,10 +53,17 @@ class TickLoop:
         due_in_s: Callable[[], float | None] = lambda: None,
         cpu_s: Callable[[], float] = time.process_time,
     ) -> None:
-        self._before_tick, self._due_in_s = before_tick, due_in_s
-        self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
-        self._fatal, self._every_period, self._after_tick = fatal, every_period, after_tick
-        self._more_to_come, self._rest_s, self._watched = more_to_come, rest_s, watched
+        self._before_tick = before_tick
+        self._due_in_s = due_in_s
+        self._raft = raft
+        self._tick_s = tick_s
+        self._tick_max_s = tick_max_s
+        self._fatal = fatal
+        self._every_period = every_period
+        self._after_tick = after_tick
+        self._more_to_come = more_to_come
+        self._rest_s = rest_s
+        self._watched = watched
         self._loop: asyncio.AbstractEventLoop | None = None  # while it runs
         self._due = False
         self._period_over = False
@@ -118,7 +125,8 @@ class TickLoop:
         if self._early_timer is not None:
             self._early_timer.cancel()
         # A `wake` within the tick may begin the next period.
-        period_over, self._period_over = self._period_over, False
+        period_over = self._period_over
+        self._period_over = False
         self._started_at = started = time.monotonic()
         try:
             self._before_tick()
@@ -160,7 +168,8 @@ class TickLoop:
     def _set_timer(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at = loop.call_at(at, self._begin_period), at
+        self._timer = loop.call_at(at, self._begin_period)
+        self._timer_at = at
 
     def _begin_period(self) -> None:
         if self._loop is None:
@@ -187,7 +196,9 @@ class TickLoop:
 
         It must have seen the tick several times: after a suspension of the machine a tick seems long, and goes on.
         """
-        pause, seen, looks = threading.Event(), None, 0
+        pause = threading.Event()
+        seen = None
+        looks = 0
         while self._loop is not None:
             pause.wait(self._tick_max_s / _WATCHDOG_PERIODS)
             started = self._started_at

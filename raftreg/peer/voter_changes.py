@@ -38,7 +38,9 @@ class VoterChanges:
 
     def __init__(self, peer: Host, *, is_group: bool = False) -> None:
         self._is_group = is_group
-        self._peer, self._raft, self._program = peer, peer.raft, peer.store.program
+        self._peer = peer
+        self._raft = peer.raft
+        self._program = peer.store.program
         self._waiting: dict[asyncio.Future[str | None], None] = {}
         self._raft.on_leadership(self._leadership_changed)
 
@@ -46,7 +48,8 @@ class VoterChanges:
 
     def members(self) -> dict[str, MemberStatus]:
         """All voters and learners by name."""
-        raft, api = self._peer.addresses.raft(), self._peer.addresses.api()
+        raft = self._peer.addresses.raft()
+        api = self._peer.addresses.api()
         return {
             name: {
                 "votes": member.votes,
@@ -195,8 +198,10 @@ class VoterChanges:
     async def _confirm_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
         """Wait until a quorum of the new set has responded to a new heartbeat: the link to a voter that has just been
         lost still looks open. Raises as `_able`."""
-        reads, name = self._raft.reads, self._raft.name
-        next_round, deadline = reads.round + 1, now() + self._peer.limits.propose_deadline_s
+        reads = self._raft.reads
+        name = self._raft.name
+        next_round = reads.round + 1
+        deadline = now() + self._peer.limits.propose_deadline_s
         while True:
             able = self._able(wanted, promoted, away)
             silent = sorted(
@@ -217,7 +222,8 @@ class VoterChanges:
             for voter in wanted.voters - {away}
             if voter in (self._raft.name, promoted) or (self._raft.is_connected(voter) and self._has_caught_up(voter))
         }
-        needed, missing = len(wanted.voters) // 2 + 1, sorted(wanted.voters - able)
+        needed = len(wanted.voters) // 2 + 1
+        missing = sorted(wanted.voters - able)
         unheard = [voter for voter in missing if self._may_answer_yet(voter)]
         if len(able) < needed <= len(able) + len(unheard):
             raise errors.NoQuorum(f"{self._raft.name} leads, and waits for the first answer of {', '.join(unheard)}")

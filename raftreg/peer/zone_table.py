@@ -63,7 +63,8 @@ class ZoneTable:
 
     def _put(self, zone: Zone) -> None:
         name = zone["zone"]
-        old, self._rows[name] = self._rows.get(name), zone
+        old = self._rows.get(name)
+        self._rows[name] = zone
         if old is None or (old["version"] != zone["version"] and _entry(old) != _entry(zone)):
             self._sum += _hash(zone) - (0 if old is None else _hash(old))
             self._entries[name], self._compressed = wire.pack(_entry(zone) | {"version": zone["version"]}), None

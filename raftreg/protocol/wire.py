@@ -51,7 +51,8 @@ CHAIN_START = bytes(16)
 # A new one for each value would allocate its large buffer again.
 _PACKER = msgpack.Packer()
 # Two to three times as fast as those of msgpack, but less strict: for what a peer has made itself.
-_encode_answer, _decode_answer = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder().decode
+_encode_answer = msgspec.msgpack.Encoder().encode
+_decode_answer = msgspec.msgpack.Decoder().decode
 _CHAIN_BYTES = 16
 _NUMBER_MAX = 2**63 - 1
 

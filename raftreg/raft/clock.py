@@ -28,5 +28,6 @@ def age_now() -> float:
 def use_clock(clock: Callable[[], float]) -> Callable[[], float]:
     """Read this clock from now on, for simulations. Returns the one in use before."""
     global _clock
-    before, _clock = _clock, clock
+    before = _clock
+    _clock = clock
     return before

@@ -47,7 +47,9 @@ class Clocks:
     """`tick` runs in every tick. `wall_us` is this peer's clock, in microseconds since 1970."""
 
     def __init__(self, status: Status, mailbox: Mailbox, wall_us: Callable[[], int]) -> None:
-        self._status, self._mailbox, self._wall_us = status, mailbox, wall_us
+        self._status = status
+        self._mailbox = mailbox
+        self._wall_us = wall_us
         self._measured: dict[str, _Measured] = {}
         self._asked_at = float("-inf")
         mailbox.register("clock", self._on_question)
@@ -70,7 +72,8 @@ class Clocks:
         self._mailbox.say_now(peer, reply)
 
     def _on_reply(self, voter: str, message: ClockReply) -> None:
-        asked_at, at = message["asked_at"], now()
+        asked_at = message["asked_at"]
+        at = now()
         if not 0 <= at - asked_at < _KEPT_S:
             return
         new = _Measured(message["time_us"] / 1e6 - (asked_at + at) / 2, (at - asked_at) / 2, at)
@@ -87,7 +90,8 @@ class Clocks:
 
     def skews(self) -> dict[str, Skew]:
         """The clocks of the other voters, as far as they are known."""
-        at, wall_s = now(), self._wall_us() / 1e6
+        at = now()
+        wall_s = self._wall_us() / 1e6
         return {
             voter: Skew(measured.at_zero_s + at - wall_s, measured.error_s)
             for voter, measured in self._measured.items()

@@ -31,8 +31,10 @@ class Damage:
     def __init__(
         self, status: Status, mailbox: Mailbox, *, end_process: Callable[[str], None], transfer_max_s: float
     ) -> None:
-        self._status, self._mailbox = status, mailbox
-        self._end_process, self._transfer_max_s = end_process, transfer_max_s
+        self._status = status
+        self._mailbox = mailbox
+        self._end_process = end_process
+        self._transfer_max_s = transfer_max_s
         self._rejoin = f"`{status.store.program.name} rejoin`"
         self.found: str | None = None
         self._alarms: dict[str, str] = {}

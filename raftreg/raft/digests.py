@@ -115,9 +115,13 @@ class Digests:
         limits: Limits,
         period_s: float,
     ) -> None:
-        self._status, self._mailbox, self._damage = status, mailbox, damage
-        self._checks, self._period_s = checks, period_s
-        self._every, self._kept_max = limits.digest_every_entries, limits.digests_kept_max
+        self._status = status
+        self._mailbox = mailbox
+        self._damage = damage
+        self._checks = checks
+        self._period_s = period_s
+        self._every = limits.digest_every_entries
+        self._kept_max = limits.digests_kept_max
         self._noted: dict[int, str] = {}
         self._wanted: set[int] = set()
         self._question: _Question | None = None
@@ -231,7 +235,8 @@ class Digests:
     # -- messages -------------------------------------------------------------------------------------------------
 
     def _is_from_leader(self, peer: str, message: DigestWanted | DigestVerdict) -> bool:
-        term, version = message["term"], message["version"]
+        term = message["term"]
+        version = message["version"]
         return (peer, term, version) == (self._status.leader, self._status.term, self.version)
 
     def _on_wanted(self, peer: str, message: DigestWanted) -> None:
@@ -257,7 +262,8 @@ class Digests:
         self._mailbox.say(question.leader, reply)
 
     def _on_digest(self, peer: str, message: DigestReply) -> None:
-        checkpoint, status = self._checkpoint, self._status
+        checkpoint = self._checkpoint
+        status = self._status
         if checkpoint is None or not status.is_leader or message["term"] != status.term:
             return
         if (message["index"], message["version"]) != (checkpoint.index, self.version):
@@ -307,7 +313,8 @@ class Digests:
             self._compare(message["index"], digests)
 
     def _compare(self, index: int, digests: Mapping[str, str]) -> None:
-        right, own = majority_digest(digests, self._voters), self._noted.get(index)
+        right = majority_digest(digests, self._voters)
+        own = self._noted.get(index)
         if right is None and len(set(digests.values())) == 1:
             return  # the leader counts fewer voters: the last change has not arrived here yet
         if right is None:

@@ -34,8 +34,12 @@ class Elections:
     """`seek_votes` runs in every tick, before pysyncobj's own, which then stands for election if it may."""
 
     def __init__(self, status: Status, mailbox: Mailbox, voters: VoterSet, clocks: Clocks, pace: Pace) -> None:
-        self._status, self._mailbox, self._voters, self._pace = status, mailbox, voters, pace
-        self._clocks, self._began_at = clocks, now()
+        self._status = status
+        self._mailbox = mailbox
+        self._voters = voters
+        self._pace = pace
+        self._clocks = clocks
+        self._began_at = now()
         self._granted: set[str] = set()
         self._term = 0
         self._may_stand = False
@@ -48,8 +52,10 @@ class Elections:
 
     def seek_votes(self) -> None:
         """Ask for pre-votes when no leader was heard for an election timeout."""
-        status, core = self._status, self._status.core
-        may_stand, self._may_stand = self._may_stand, False
+        status = self._status
+        core = self._status.core
+        may_stand = self._may_stand
+        self._may_stand = False
         is_alone = status.voters == {status.name} and not status.recovering
         self.lacks_pre_vote = not (may_stand or core.transfer_in_progress or is_alone)
         if status.is_leader or not self.lacks_pre_vote or core.election_deadline >= now():
@@ -90,7 +96,8 @@ class Elections:
 
     def process_ended(self, peer: str) -> None:
         """Nothing listens at the address of this peer any more. If it led, ask for pre-votes soon."""
-        status, core = self._status, self._status.core
+        status = self._status
+        core = self._status.core
         if status.leader != peer:
             return
         status.leader_ended()

@@ -135,8 +135,11 @@ class Core(SyncObj):  # type: ignore[misc]
         take_entries: Callable[[], None],
         may_stand: Callable[[], bool],
     ) -> None:
-        self._journal, self._apply, self._take_entries = journal, apply, take_entries
-        self._members, self._may_stand = members, may_stand
+        self._journal = journal
+        self._apply = apply
+        self._take_entries = take_entries
+        self._members = members
+        self._may_stand = may_stand
         self._port = _Port()
         self.is_leader = False
         self.notices = CommitNotices(timing)
@@ -234,7 +237,8 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def set_others(self, voters: Iterable[str]) -> None:
         """Count these voters, beside this node, from now on."""
-        before, after = self.private("otherNodes"), set(map(_node, voters))
+        before = self.private("otherNodes")
+        after = set(map(_node, voters))
         for node in after - before:
             self.private("raftNextIndex")[node] = self._journal.last_index
             self.private("raftMatchIndex")[node] = 0
@@ -361,7 +365,8 @@ class Core(SyncObj):  # type: ignore[misc]
 
         Clients get their answers before that. Under load the index leaves with new entries, and needs no message.
         """
-        applied, sends_at = self._SyncObj__raftLastApplied, self._SyncObj__newAppendEntriesTime
+        applied = self._SyncObj__raftLastApplied
+        sends_at = self._SyncObj__newAppendEntriesTime
         self.doTick(0)
         if self._SyncObj__newAppendEntriesTime != sends_at or not self.is_leader:
             self.notices.sent()

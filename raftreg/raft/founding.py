@@ -121,7 +121,8 @@ def decide(
 
 
 def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
-    first, others = with_data[0], ", ".join([*with_data[1:], *running])
+    first = with_data[0]
+    others = ", ".join([*with_data[1:], *running])
     advice = "Stop all of them but the one whose data shall count, and move their data away"
     if running:
         advice = (

@@ -10,12 +10,17 @@ from raftreg.raft.voter_set import VoterSet
 
 class Hellos:
     def __init__(self, status: Status, positions: Positions, recovery: VoterRecovery, voters: VoterSet) -> None:
-        self._status, self._positions, self._recovery, self._voters = status, positions, recovery, voters
+        self._status = status
+        self._positions = positions
+        self._recovery = recovery
+        self._voters = voters
 
     def own(self) -> Hello:
         """What this node's disk holds. Between two ticks all of it is durable."""
-        status, journal = self._status, self._status.journal
-        identity, recovered = status.store.identity, status.store.recovered()
+        status = self._status
+        journal = self._status.journal
+        identity = status.store.identity
+        recovered = status.store.recovered()
         return Hello(
             identity.store_id,
             status.term,

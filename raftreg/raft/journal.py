@@ -46,7 +46,8 @@ class Journal:
         self._members_listeners.append(listener)
 
     def _set_members(self, entries: list[LogEntry]) -> None:
-        self.members_entries, self._members_changed = entries, True
+        self.members_entries = entries
+        self._members_changed = True
         if self._log and not self._stash:
             self._tell_members()
 
@@ -167,7 +168,8 @@ class Journal:
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         if (term, votedForNodeId) != (self._term, self._vote):
-            self._term, self._vote = term, votedForNodeId
+            self._term = term
+            self._vote = votedForNodeId
             self._store.put_hard_state(term, votedForNodeId)
             self.dirty = True
 

@@ -32,7 +32,9 @@ class Mailbox:
     """
 
     def __init__(self, network: Network, status: Status, sends: Collection[str] | None = None) -> None:
-        self._network, self._status, self._sends = network, status, sends
+        self._network = network
+        self._status = status
+        self._sends = sends
         self._outbox: list[tuple[str, AnyMessage]] = []
         self._handlers: dict[str, Callable[[str, Any], None]] = {}
 
@@ -84,7 +86,8 @@ class Mailbox:
 
     def release(self) -> None:
         """Send all messages. What they promise must be durable by now."""
-        outbox, self._outbox = self._outbox, []
+        outbox = self._outbox
+        self._outbox = []
         for peer, message in outbox:
             self._send(peer, message)
 

@@ -122,7 +122,8 @@ class Members:
     """The sets of one peer: the one in `effect`, and the last that is known to be `committed`."""
 
     def __init__(self, store: Store, journal: Journal) -> None:
-        self._store, self._journal = store, journal
+        self._store = store
+        self._journal = journal
         identity = store.identity
         founders = [name for name in identity.peers if name != identity.peer or not identity.joined]
         stored = decode(store.members(), identity)
@@ -172,7 +173,8 @@ class Members:
     def learn(self, committed: Membership | None) -> None:
         """Take over a set that is committed, from the log or with a snapshot."""
         if committed is not None and committed.index > self.committed.index:
-            before, self.committed = self.committed, committed
+            before = self.committed
+            self.committed = committed
             for listener in self._commit_listeners:
                 listener(before)
             self._store.put_members(encode(committed, self._store.identity))

@@ -25,8 +25,11 @@ class MembershipChanges:
     def __init__(
         self, status: Status, mailbox: Mailbox, transport: RaftTransport, positions: Positions, completed: Completions
     ) -> None:
-        self._status, self._mailbox, self._transport = status, mailbox, transport
-        self._positions, self._completed = positions, completed
+        self._status = status
+        self._mailbox = mailbox
+        self._transport = transport
+        self._positions = positions
+        self._completed = completed
         self._members = status.members
         self._wanted: tuple[Membership, Callable[[str | None], None]] | None = None
         self._queued = False  # for the log, where it is not yet
@@ -62,7 +65,8 @@ class MembershipChanges:
 
     def abandon(self) -> None:
         """This node does not lead."""
-        self._wanted, self._queued = None, False
+        self._wanted = None
+        self._queued = False
 
     def objection(self, wanted: Membership) -> str | None:
         """Why this peer may not append this set now; None: it may."""
@@ -107,7 +111,9 @@ class MembershipChanges:
 
     def _take_effect(self) -> None:
         """Another set takes effect, maybe while pysyncobj handles a message or appends the entry."""
-        status, effect, self._queued = self._status, self._members.effect, False
+        status = self._status
+        effect = self._members.effect
+        self._queued = False
         for peer in [*status.observers]:
             if peer in effect.voters:
                 self._transport.observer_down(peer)

@@ -343,7 +343,8 @@ def has_raft_content(message: Message) -> bool:
 
 
 def _entries_are_well_formed(message: Message) -> bool:
-    entries, index = message.get("entries"), message["prevLogIdx"]
+    entries = message.get("entries")
+    index = message["prevLogIdx"]
     if not isinstance(entries, list) or not _is_number(index) or not _is_number(message.get("prevLogTerm")):
         return False
     for entry in entries:

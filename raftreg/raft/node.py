@@ -106,7 +106,9 @@ class RaftNode:
     ) -> None:
         engine.assert_engine()
         self.store = store
-        self._apply, self._applied_index, self._limits = apply, applied_index, limits
+        self._apply = apply
+        self._applied_index = applied_index
+        self._limits = limits
         self._end_process = fatal
         self._heartbeat_s = timing.heartbeat_s
         self._failed: str | None = None
@@ -322,7 +324,8 @@ class RaftNode:
 
         Of the ticks within one `tick_s`, only one needs to do the `housekeeping`.
         """
-        inbox, self._inbox = self._inbox, []
+        inbox = self._inbox
+        self._inbox = []
         for peer, message in inbox:
             self._handle(peer, message)
         if housekeeping:
@@ -481,7 +484,8 @@ class RaftNode:
             return
         if message["type"] == "next_node_idx":
             self._note_acknowledgement(peer, message)
-        applied, self.journal.replaced = self.core.applied, None
+        applied = self.core.applied
+        self.journal.replaced = None
         try:
             self.transport.deliver(peer, message)
         finally:

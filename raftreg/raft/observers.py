@@ -35,7 +35,8 @@ class Observers:
     """The observers that are linked to one voter. `buffered(name)` is what waits in the link to a peer, in bytes."""
 
     def __init__(self, limits: Limits, timing: Timing, buffered: Callable[[str], int]) -> None:
-        self._limits, self._buffered = limits, buffered
+        self._limits = limits
+        self._buffered = buffered
         # What one heartbeat period may carry; a tick that sends more would delay the voters.
         self._burst_bytes = limits.observers_bytes_per_s_max * timing.heartbeat_s
         self._linked: dict[str, _Observer] = {}

@@ -22,7 +22,8 @@ _QUICKER_FACTOR = 2.0  # below that, a change of the leader costs more than it g
 _QUICKER_COMMITS = 5
 # A voter counts as busy for this time after its pulse. Meanwhile timeouts are longer by the second amount: the pulse
 # itself waits for the interpreter's lock, which a search for garbage holds.
-_BUSY_S, _BUSY_EXTRA_S = 3.0, 0.5
+_BUSY_S = 3.0
+_BUSY_EXTRA_S = 0.5
 # Timeouts are so much longer while a linked voter has a release without a pulse, whose stalls look like its end.
 _WITHOUT_PULSE_EXTRA_S = 1.5
 
@@ -50,7 +51,8 @@ class Pace:
         """This peer has committed to its disk."""
         passed = min(now() - self._committed_at, _COUNTED_MAX_S)
         self._committed_at = now()
-        slow, self._last_s = min(seconds, self._last_s), seconds
+        slow = min(seconds, self._last_s)
+        self._last_s = seconds
         self.slowest_s = max(slow, self.slowest_s * 0.5 ** (passed / _HALF_LIFE_S))
         self._quicker = {voter: self._quicker.get(voter, 0) + 1 for voter in self._others if self._is_quicker(voter)}
 

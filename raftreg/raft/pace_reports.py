@@ -18,8 +18,11 @@ class PaceReports:
 
     def __init__(self, status: Status, mailbox: Mailbox, pace: Pace, slowness: Slowness) -> None:
         self._slowness = slowness
-        self._status, self._mailbox, self._pace = status, mailbox, pace
-        self._told_at, self._told_s = float("-inf"), 0.0
+        self._status = status
+        self._mailbox = mailbox
+        self._pace = pace
+        self._told_at = float("-inf")
+        self._told_s = 0.0
         mailbox.register("pace", self._on_report)
 
     def tick(self) -> None:

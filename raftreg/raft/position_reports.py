@@ -15,7 +15,9 @@ logger = logging.getLogger(__name__)
 
 class PositionReports:
     def __init__(self, status: Status, mailbox: Mailbox, positions: Positions) -> None:
-        self._status, self._mailbox, self._positions = status, mailbox, positions
+        self._status = status
+        self._mailbox = mailbox
+        self._positions = positions
         mailbox.register("positions", self._on_report)
 
     def tell(self) -> None:

@@ -72,7 +72,8 @@ class Positions:
     def expect_a_log(self, peer: str, hello: Hello) -> None:
         """This voter has acknowledged entries, but its hello is of an empty log. If that was only late, the voter has
         them by now, and its next hello is accepted."""
-        known, least = self._known.get(peer), Position(hello.term, _EMPTY + 1, hello.store_id)
+        known = self._known.get(peer)
+        least = Position(hello.term, _EMPTY + 1, hello.store_id)
         if known is None or (known.store_id == hello.store_id and known[:2] < least[:2]):
             self._remember(peer, least)
 

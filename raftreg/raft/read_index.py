@@ -29,7 +29,10 @@ class ReadIndex:
     def __init__(
         self, status: Status, mailbox: Mailbox, transport: RaftTransport, damage: Damage, completed: Completions
     ) -> None:
-        self._status, self._mailbox, self._transport, self._damage = status, mailbox, transport, damage
+        self._status = status
+        self._mailbox = mailbox
+        self._transport = transport
+        self._damage = damage
         self._completed = completed
         self._rounds = ReadRounds()
         self._forwarded = ForwardedReads()
@@ -109,7 +112,8 @@ class ReadIndex:
     def heard_leader(self, message: AppendEntries) -> None:
         """Note how old the state is when it has applied the commit index of this message."""
         # The age counts from our own clock, which the leader had from us before it sent this: a frame may be late.
-        age, sent_after = message.get(CONFIRMED_AGE), message.get(CLOCK)
+        age = message.get(CONFIRMED_AGE)
+        sent_after = message.get(CLOCK)
         if isinstance(age, float) and isinstance(sent_after, float) and "prevLogIdx" in message:
             self._freshness.announce(message["commit_index"], min(sent_after, age_now()) - age)
 

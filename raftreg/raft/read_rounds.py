@@ -62,7 +62,8 @@ class ReadRounds:
         if not self.may_open:
             return False
         for read in self._waiting:
-            read.round, read.index = number, index
+            read.round = number
+            read.index = index
         self._sent.extend(self._waiting)
         self._waiting = []
         return True

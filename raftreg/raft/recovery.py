@@ -38,7 +38,8 @@ class VoterRecovery:
     """`tell_goals` runs in every tick of a leader, `caught_up_with` in every tick of a voter."""
 
     def __init__(self, status: Status, mailbox: Mailbox) -> None:
-        self._status, self._mailbox = status, mailbox
+        self._status = status
+        self._mailbox = mailbox
         self._goals: dict[str, _Goal] = {}
         self._end: _End | None = None
         mailbox.register("caught_up", self._on_caught_up)
@@ -60,7 +61,8 @@ class VoterRecovery:
 
     def caught_up_with(self) -> str | None:
         """The leader whose index was reached in its term; None: not yet."""
-        status, end = self._status, self._end
+        status = self._status
+        end = self._end
         if end is None or not status.recovering:
             return None
         if (end.term, end.leader) != (status.term, status.leader):

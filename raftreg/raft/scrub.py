@@ -19,7 +19,8 @@ from raftreg.storage.store import Store
 logger = logging.getLogger(__name__)
 
 # The check of an image reads a dozen scattered pages. If these are not in memory, a step ends after a few images.
-_STEP_MAX_S, _SLICE_ROWS = 0.01, 10
+_STEP_MAX_S = 0.01
+_SLICE_ROWS = 10
 
 
 class Scrubber:
@@ -34,8 +35,11 @@ class Scrubber:
         limits: Limits,
         timing: Timing,
     ) -> None:
-        self._store, self._begin_pass, self._found = store, begin_pass, found
-        self._limits, self._timing = limits, timing
+        self._store = store
+        self._begin_pass = begin_pass
+        self._found = found
+        self._limits = limits
+        self._timing = timing
         self._pass: Pass | None = None
         self._generation = store.generation
         self._fast = False
@@ -81,12 +85,15 @@ class Scrubber:
 
     def _step(self) -> bool:
         """One step; True when the pass is over, also after an error that would stop every further step."""
-        running, limits = self._pass, self._limits
+        running = self._pass
+        limits = self._limits
         assert running is not None
         rows = limits.scrub_fast_step_rows if self._fast else limits.scrub_step_rows
         size = limits.scrub_fast_step_bytes if self._fast else limits.scrub_step_bytes
-        known, over = len(running.findings), False
-        end, slices = now() + _STEP_MAX_S, range(0, rows, _SLICE_ROWS)
+        known = len(running.findings)
+        over = False
+        end = now() + _STEP_MAX_S
+        slices = range(0, rows, _SLICE_ROWS)
         try:
             for first in slices:
                 over = running.step(self._store.view(), min(_SLICE_ROWS, rows - first), max(1, size // len(slices)))

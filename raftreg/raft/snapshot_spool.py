@@ -94,7 +94,8 @@ class SpoolReader:
         The newest chunk of an incomplete copy is held back, since it is not known whether it is the last.
         """
         complete = self.spool.complete
-        offset, written = self._file.tell(), os.fstat(self._file.fileno()).st_size
+        offset = self._file.tell()
+        written = os.fstat(self._file.fileno()).st_size
         end = frame_end(self._file, written)
         if end is None or (end == written and not complete):
             if complete:
@@ -131,14 +132,18 @@ class SpoolKeeper:
         checked_rows: CheckedRows = unchecked_rows,
         copy_module: str | None = None,
     ) -> None:
-        self._store, self._limits = store, limits
-        self._applied_index, self._on_end, self._threaded = applied_index, on_end, threaded
+        self._store = store
+        self._limits = limits
+        self._applied_index = applied_index
+        self._on_end = on_end
+        self._threaded = threaded
         self._directory = store.data_dir / "spool"
         self._spool: Spool | None = None
         self._wanted_chunk_bytes: int | None = None  # None: no copy is wanted
         self._not_before = float("-inf")
         self._removal: threading.Thread | None = None
-        self._checked_rows, self._copy_module = checked_rows, copy_module
+        self._checked_rows = checked_rows
+        self._copy_module = copy_module
         self.trouble: str | None = None
         self.damage: str | None = None
         self._directory.mkdir(exist_ok=True)
@@ -198,7 +203,8 @@ class SpoolKeeper:
             self.fail(f"no process can be started that copies a snapshot: {error}")
 
     def _copy_here(self, spool: Spool, index: int, chunk_bytes: int) -> None:
-        limits, reader = self._limits, self._store.begin_read()
+        limits = self._limits
+        reader = self._store.begin_read()
         try:
             copy_to_spool(
                 reader,
@@ -265,7 +271,8 @@ class SpoolKeeper:
 
     def drop(self) -> None:
         """End a running copy and delete the file."""
-        spool, self._spool = self._spool, None
+        spool = self._spool
+        self._spool = None
         if spool is None:
             return
         self._on_end()

@@ -103,8 +103,12 @@ class Snapshots:
         checked_rows: CheckedRows = unchecked_rows,
         copy_module: str | None = None,
     ) -> None:
-        self._store, self._journal, self._limits = store, journal, limits
-        self._applied_index, self._buffered, self._fatal = applied_index, buffered, fatal
+        self._store = store
+        self._journal = journal
+        self._limits = limits
+        self._applied_index = applied_index
+        self._buffered = buffered
+        self._fatal = fatal
         self.spool = SpoolKeeper(
             store,
             limits,
@@ -158,7 +162,9 @@ class Snapshots:
     def serialize(self, _data: object, id_: int) -> None:
         """pysyncobj asks for a dump up to log index `id_`. The state is durable already, so only the log is
         compacted."""
-        kept, needed, first = self._oldest_to_keep(id_), self._needed_from(), self._journal.first_index
+        kept = self._oldest_to_keep(id_)
+        needed = self._needed_from()
+        first = self._journal.first_index
         wanted = max(kept if needed is None else min(kept, needed), first)
         self._compact_to = min(wanted, first + COMPACTED_ENTRIES_MAX)
         if self._compact_to == wanted:
@@ -204,7 +210,8 @@ class Snapshots:
         """(SUCCESS, new first log index) once after `serialize`."""
         if self._compact_to is None:
             return SERIALIZER_STATE.NOT_SERIALIZING, None
-        index, self._compact_to = self._compact_to, None
+        index = self._compact_to
+        self._compact_to = None
         return SERIALIZER_STATE.SUCCESS, index
 
     # -- peers ----------------------------------------------------------------------------------------------------

@@ -22,7 +22,10 @@ class Status:
     def __init__(
         self, store: Store, journal: Journal, members: Members, core: Core, observers: Observers, pace: Pace
     ) -> None:
-        self.store, self.journal, self.core, self.observers = store, journal, core, observers
+        self.store = store
+        self.journal = journal
+        self.core = core
+        self.observers = observers
         self.members = members
         self.name = store.identity.peer
         self.connected: set[str] = set()

@@ -71,8 +71,11 @@ class RaftTransport:
         observers: Observers,
         heartbeat_s: float,
     ) -> None:
-        self._status, self._mailbox, self._snapshots = status, mailbox, snapshots
-        self._window, self._observers = window, observers
+        self._status = status
+        self._mailbox = mailbox
+        self._snapshots = snapshots
+        self._window = window
+        self._observers = observers
         self._core: Core = status.core
         self.links_made = 0
         self._round = 0
@@ -186,7 +189,8 @@ class RaftTransport:
 
     def end_tick(self) -> None:
         """pysyncobj's tick is over: peers that were paused get the rest with the next heartbeat."""
-        paused, self._paused = self._paused, []
+        paused = self._paused
+        self._paused = []
         for peer in paused:
             if self._status.is_linked(peer):
                 self._core.resume_sending(peer)

@@ -55,7 +55,8 @@ class VoterSet:
     """The rule of one voter. Changes are written with the next commit, which comes before any vote is sent."""
 
     def __init__(self, store: Store, journal: Journal) -> None:
-        self._store, self._journal = store, journal
+        self._store = store
+        self._journal = journal
         self._previous = frozenset(store.identity.previous_peers)
         self._met: dict[str, Standing] = {}
         remembered = store.voters_met()
@@ -146,12 +147,14 @@ class VoterSet:
 
 def objection(identity: Identity, hello: Message) -> str | None:
     """Why the voter set in a hello differs from the one of this peer, for the logs of both; None: it is the same."""
-    generation, ours = hello.get("membership_generation"), identity.membership_generation
+    generation = hello.get("membership_generation")
+    ours = identity.membership_generation
     if generation != ours:
         sets = f"the caller's voter set is generation {generation}, that of {identity.peer} is {ours}"
         return f"{sets}; see `raftreg peer list` on both machines"
     for name, mine in (("voters", identity.peers), ("previous_voters", identity.previous_peers)):
         if hello.get(name) != list(mine):
-            theirs, own = hello.get(name), ", ".join(mine) or "none"
+            theirs = hello.get(name)
+            own = ", ".join(mine) or "none"
             return f"the caller's {name} of generation {generation} are {theirs}, those of {identity.peer} are {own}"
     return None

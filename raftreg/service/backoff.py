@@ -13,7 +13,9 @@ class Backoff:
     """
 
     def __init__(self, min_s: float, max_s: float, *, jitter: bool = False) -> None:
-        self._min_s, self._max_s, self._jitter = min_s, max_s, jitter
+        self._min_s = min_s
+        self._max_s = max_s
+        self._jitter = jitter
         self._bound_s = min_s
 
     def next_s(self) -> float:

@@ -9,7 +9,8 @@ import re
 import ssl
 
 # Codes of OpenSSL for a certificate that was refused here.
-_NOT_YET_VALID, _EXPIRED = 9, 10
+_NOT_YET_VALID = 9
+_EXPIRED = 10
 _UNKNOWN_AUTHORITY = (2, 7, 18, 19, 20, 21)
 # What the other end of a TLS connection reports, or what OpenSSL finds there.
 _ALERTS = {

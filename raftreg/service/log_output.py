@@ -84,7 +84,8 @@ class TextLines(logging.Formatter):
         self._date = -1, ""  # the second of the last line, and its text
 
     def format(self, record: logging.LogRecord) -> str:
-        second, message = int(record.created), _printable(without_secrets(record.getMessage()))
+        second = int(record.created)
+        message = _printable(without_secrets(record.getMessage()))
         if second != self._date[0]:
             self._date = second, self.formatTime(record, self.default_time_format)
         words = [
@@ -138,7 +139,9 @@ class BackgroundWriter(logging.Handler):
         bytes_max: int = BUFFER_BYTES_MAX,
     ) -> None:
         super().__init__()
-        self._descriptor, self._notices, self._bytes_max = descriptor, notices, bytes_max
+        self._descriptor = descriptor
+        self._notices = notices
+        self._bytes_max = bytes_max
         self._changed = threading.Condition()
         self._lines: list[bytes] = []
         # Of the lines that wait or are being written.
@@ -181,11 +184,13 @@ class BackgroundWriter(logging.Handler):
                 self.emit(record)
             with self._changed:
                 self._changed.wait_for(lambda: self._lines or self._is_closed, _IDLE_S)
-                lines, self._lines = self._lines, []
+                lines = self._lines
+                self._lines = []
             data = b"".join(lines)
             unwritten = self._write(data)
             with self._changed:
-                lost, self._lost = self._lost + unwritten, 0
+                lost = self._lost + unwritten
+                self._lost = 0
             if lost and not self._write(self._line(_loss(lost))):
                 lost = 0
             with self._changed:
@@ -198,7 +203,8 @@ class BackgroundWriter(logging.Handler):
         """Return how many lines were not written. A line that a failure has cut is ended before the next one."""
         start = written = 0
         if data and self._is_in_line:
-            data, start = b"\n" + data, 1
+            data = b"\n" + data
+            start = 1
         while written < len(data):
             try:
                 written += os.write(self._descriptor, memoryview(data)[written:])

@@ -69,7 +69,8 @@ class RepeatFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.name == REQUESTS.name or getattr(record, "state_change", False):
             return True
-        text, at = _gist(record), self._clock()
+        text = _gist(record)
+        at = self._clock()
         with self._lock:
             lines = self._lines.setdefault((record.pathname, record.lineno), {})
             again_at, repetitions = lines.get(text, (at, 0))
@@ -82,7 +83,8 @@ class RepeatFilter(logging.Filter):
                 return False
             lines[text] = [at + REPEAT_S, 0]
         if repetitions:
-            record.msg, record.args = f"{record.getMessage()} (repeated {repetitions:.0f}×)", ()
+            record.msg = f"{record.getMessage()} (repeated {repetitions:.0f}×)"
+            record.args = ()
         return True
 
 
@@ -102,7 +104,9 @@ class _RequestRecord(logging.LogRecord):
 
     def __init__(self, level: int, message: str) -> None:
         vars(self).update(self._COMMON)
-        self.levelno, self.levelname, self.msg = level, logging.getLevelName(level), message
+        self.levelno = level
+        self.levelname = logging.getLevelName(level)
+        self.msg = message
         self.created = time.time()
         self.msecs = self.created % 1 * 1000 // 1
 
@@ -142,7 +146,8 @@ class FloodFilter(logging.Filter):
         if fields.get("outcome") == "changed":
             return True
         known = tuple((name, fields[name]) for name in ("user", "project", "certificate") if fields.get(name))
-        caller, is_known = known or (("client", fields.get("client")),), bool(known)
+        caller = known or (("client", fields.get("client")),)
+        is_known = bool(known)
         with self._lock:
             passed = self._passed[is_known]
             if passed[caller] >= FAILURES_OF_CALLER_MAX or self._totals[is_known] >= FAILURES_MAX:
@@ -158,7 +163,8 @@ class FloodFilter(logging.Filter):
             if self._clock() < self._until:
                 return []
             dropped, self._dropped, self._until = self._dropped, Counter(), self._clock() + FLOOD_S
-            self._passed, self._totals = {True: Counter(), False: Counter()}, {True: 0, False: 0}
+            self._passed = {True: Counter(), False: Counter()}
+            self._totals = {True: 0, False: 0}
         text = "lines of refused or failed requests were dropped, because there were too many in %g s"
         return [notice(text, FLOOD_S, dropped=count, **dict(caller)) for caller, count in dropped.items()]
 

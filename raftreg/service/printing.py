@@ -104,15 +104,18 @@ def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
 
 def _print_row(console: Console, cells: list[Text], widths: list[int], width: int, wraps: bool) -> None:
     """`widths` are those of all cells but the last, which may continue in further lines."""
-    line, last = Text(), cells[-1]
+    line = Text()
+    last = cells[-1]
     for cell, taken in zip(cells, widths, strict=False):
         line.append(cell).append(" " * (taken - cell.cell_len))
-    indent, rest = line.cell_len, [last]
+    indent = line.cell_len
+    rest = [last]
     longest = max(map(cell_len, last.plain.split()), default=0)
     if wraps and indent > 0 and longest > 0 and indent + longest > width:
         line.rstrip()
         console.print(line, soft_wrap=True)
-        line, indent = Text(" " * _GAP), _GAP
+        line = Text(" " * _GAP)
+        indent = _GAP
     if wraps and indent + last.cell_len > width:
         rest = [Text(words) for words in _wrapped(last.plain, width - indent)]
     for words in rest:

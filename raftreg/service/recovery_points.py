@@ -28,7 +28,8 @@ SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"
 """Replaces the creation time in the order of backups. A gateway sets it once its clock has gone back; tenants can't."""
 DISK = server_disks.DISK
-ORDER_FORM, DISK_FORM = re.compile("[0-9]{1,18}"), re.compile("[1-9][0-9]?/[1-9][0-9]?")
+ORDER_FORM = re.compile("[0-9]{1,18}")
+DISK_FORM = re.compile("[1-9][0-9]?/[1-9][0-9]?")
 
 Image = Mapping[str, Any]
 """An image as the registry and the gateways store it."""
@@ -60,7 +61,8 @@ def claimed_server(image: Image) -> Server | None:
     if image["status"] not in ("active", "deactivated"):
         return None
     properties = image["properties"]
-    server, kind = properties.get("instance_uuid"), properties.get("image_type")
+    server = properties.get("instance_uuid")
+    kind = properties.get("image_type")
     if is_of_volumes(image):
         server = server or image["uuid"]
     elif kind != "backup" and not (kind == "snapshot" and "replication" in image):
@@ -75,7 +77,8 @@ def claimed_server(image: Image) -> Server | None:
 def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:
     """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
     fields = {"order": properties[ORDER]} if ORDER_FORM.fullmatch(properties.get(ORDER, "")) else {}
-    disk, point = properties.get(DISK, ""), properties.get(server_disks.POINT, "")
+    disk = properties.get(DISK, "")
+    point = properties.get(server_disks.POINT, "")
     if DISK_FORM.fullmatch(disk) and server_description.is_current(properties, created_us / 1e6):
         has_point = server_description.time_in(point, properties["instance_uuid"]) is not None
         if has_point or disk != "1/1":
@@ -150,7 +153,8 @@ def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
 
 def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[str]:
     """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it."""
-    home, active = zone_of(image), _dependable(image)
+    home = zone_of(image)
+    active = _dependable(image)
     stores = {at["store"] for at in active if at["zone"] == home}
     used = [place for store, place in places_of(home or "").items() if place["is_used"] or store in stores]
     ids = {identity for place in used for identity in place["ids"] if identity}
@@ -206,7 +210,8 @@ Stored = TypeVar("Stored", bound=Image)
 
 def backup_in(image: Image) -> Backup:
     """The image must have a server."""
-    server, accepted = server_of(image), image.get("backup_of", {})
+    server = server_of(image)
+    accepted = image.get("backup_of", {})
     assert server is not None, f"image {image['uuid']} is no backup"
     return Backup(
         id=image["uuid"],

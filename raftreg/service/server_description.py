@@ -56,7 +56,8 @@ def is_current(properties: Mapping[str, object], created_s: float) -> bool:
 def is_copied(properties: Mapping[str, object], created_s: float) -> bool:
     """Whether the image has the description of an earlier backup of its server, and not because of a rebuild."""
     is_own = time_in(properties.get(DESCRIBED), properties.get("instance_uuid")) is not None
-    base, built_from = properties.get("base_image_ref"), properties.get(BUILT_FROM)
+    base = properties.get("base_image_ref")
+    built_from = properties.get(BUILT_FROM)
     return is_own and not is_current(properties, created_s) and not (base and built_from and base != built_from)
 
 
@@ -69,7 +70,8 @@ def text_of(properties: Mapping[str, str], created_s: float) -> str:
 def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
     """Return which of `volumes` and `vtpm` the server had by its backup's own account."""
     # This runs in apply, and what a JSON parser refuses differs between versions of Python.
-    found, depth = {"vtpm"} if properties.get("hw_tpm_version") else set(), 0
+    found = {"vtpm"} if properties.get("hw_tpm_version") else set()
+    depth = 0
     for token in _TOKENS.findall(text_of(properties, created_s)[:_TEXT_CHARS_MAX]):
         if not (depth := depth + (token == "{") - (token == "}")):
             break

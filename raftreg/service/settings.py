@@ -202,10 +202,12 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
     hints = _hints(kind)
     keys = keys_of(kind)
     problems = [f"{prefix}{problem}" for problem in _unknown(table, keys, prefix)]
-    values, wrong = {}, []
+    values = {}
+    wrong = []
     required = {field.name for field in keys.values() if default_of(field) is dataclasses.MISSING}
     for name, field in keys.items():
-        hint, found = hints[field.name], find(table, name)
+        hint = hints[field.name]
+        found = find(table, name)
         if found is None and field.name in required and table_type(hint) is not None:
             found = {}  # so that its keys are named
         if found is None:

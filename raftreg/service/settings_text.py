@@ -54,7 +54,8 @@ def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
 @functools.cache
 def _sections(kind: type, key: str, meaning: str) -> tuple[Section, ...]:
     prefix = f"{key}." if key else ""
-    hints, meanings = get_type_hints(kind, include_extras=True), meanings_of(kind)
+    hints = get_type_hints(kind, include_extras=True)
+    meanings = meanings_of(kind)
     own = {key: Section(key, meaning, [])}
     inner: list[Section] = []
     for name, field in keys_of(kind).items():

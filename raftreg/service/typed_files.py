@@ -175,7 +175,8 @@ def json_lines(text: str) -> dict[str, int]:
 
 def _json_keys(text: str) -> Iterator[tuple[str, int]]:
     path: list[str | int] = []
-    line, before = 1, ""
+    line = 1
+    before = ""
 
     def key() -> str:
         return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path).removeprefix(".")

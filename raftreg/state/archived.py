@@ -138,7 +138,9 @@ def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
     """Raise AssertionError if the rows contradict each other, or have a number or UUID of the other images."""
     for number, uuid in others:
         assert (serial_of(view, number), by_uuid(view, uuid)) == (0, None), f"image {number} is archived too"
-    total, listed, lower = totals(view), files(view), b""
+    total = totals(view)
+    listed = files(view)
+    lower = b""
     counts = dict.fromkeys(range(1, total.added + 1), 0)
     difference = uuids = 0
     for key, row in view.scan(ARCHIVED_NUMBERS, prefix_end(ARCHIVED_NUMBERS)):
@@ -149,7 +151,8 @@ def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
     for key, row in view.scan(ARCHIVED_UUIDS, _UUIDS_END):
         for entry in _entries(row):
             assert lower < entry[:16] <= key[1:], "archived UUIDs are not in order"
-            lower, uuids = entry[:16], uuids + 1
+            lower = entry[:16]
+            uuids = uuids + 1
             difference -= int.from_bytes(entry[16:23], "big")
     assert (difference, uuids) == (0, sum(counts.values())), "archived UUIDs and numbers do not match"
     assert (total.added - total.removed, total.images) == (len(listed), uuids), "the totals of the archive are wrong"

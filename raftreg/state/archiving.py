@@ -28,7 +28,8 @@ from raftreg.state.tables import (
 )
 
 # Of one step of the search, and so of one command: some milliseconds.
-_STEP_ROWS_MAX, _STEP_BYTES_MAX = 200, 512 * 1024
+_STEP_ROWS_MAX = 200
+_STEP_BYTES_MAX = 512 * 1024
 
 
 class Record(NamedTuple):
@@ -50,7 +51,8 @@ class _Settled:
     """Tells which tombstones no command will need or change any more."""
 
     def __init__(self, view: View, floor: int) -> None:
-        self._view, self._floor = view, floor
+        self._view = view
+        self._floor = floor
         self._importing: list[str] = []
         start = IMPORTS
         while row := next(view.scan(start, prefix_end(IMPORTS)), None):
@@ -68,13 +70,15 @@ class _Settled:
 def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
     """Return images above number `after` whose deletion was confirmed by `until_us`, and the next `after`, or None at
     the end. One call reads few rows, so it may find none before the end."""
-    settled, size = _Settled(view, read_head(view).floor), 0
+    settled = _Settled(view, read_head(view).floor)
+    size = 0
     found: list[Due] = []
     for rows, (_, packed) in enumerate(view.scan(tombstone_key(after + 1), prefix_end(TOMBSTONES))):
         if rows == _STEP_ROWS_MAX or size >= _STEP_BYTES_MAX:
             return found, after
         tombstone: Tombstone = unpack(packed)
-        after, size = tombstone["number"], size + len(packed)
+        after = tombstone["number"]
+        size = size + len(packed)
         if tombstone.get("confirmed_at", tombstone["deleted_at"]) <= until_us and tombstone in settled:
             ended = view.get(ended_history_key(tombstone["revision"])) or b""
             size += len(ended)
@@ -98,11 +102,13 @@ def add_archive_file(ctx: Context, command: AddArchiveFile) -> ArchiveChanged:
 def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
     """Remove tombstones and histories that a file has. Those that differ from their checksum stay: a leader with a
     damaged row must not make the others drop their good ones."""
-    file, settled = archived.get_file(ctx.view, command["serial"]), _Settled(ctx.view, ctx.head.floor)
+    file = archived.get_file(ctx.view, command["serial"])
+    settled = _Settled(ctx.view, ctx.head.floor)
     if file is None:
         return _counted(ctx)
     checksums = dict(zip(command["numbers"], command.get("checksums", ()), strict=False))
-    count, ended_us = 0, file.ended_us
+    count = 0
+    ended_us = file.ended_us
     for number in command["numbers"]:
         packed = ctx.get(tombstone_key(number))
         if packed is None or (tombstone := unpack(packed)) not in settled:
@@ -114,7 +120,8 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
         ctx.delete(ended_history_key(tombstone["revision"]))
         ctx.delete_derived(uuid_key(tombstone["uuid"]))
         archived.remember(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
-        count, ended_us = count + 1, max(ended_us, unpack(ended)[0] if ended else ctx.age_us)
+        count = count + 1
+        ended_us = max(ended_us, unpack(ended)[0] if ended else ctx.age_us)
     ctx.head.tombstones -= count
     ctx.put(file_key(file.serial), pack(file._replace(images=file.images + count, ended_us=ended_us)))
     return _counted(ctx, images=count)

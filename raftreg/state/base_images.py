@@ -81,7 +81,8 @@ def select(
         if image is not None:
             is_listed = is_base_image(image) and _is_listed(view(), image, zones)
             found.images = {image["number"]: _essentials(image)} if is_listed else {}
-            found.absent, found.left_out = [], 0
+            found.absent = []
+            found.left_out = 0
         if found.images:
             newest = {base.architecture: base for base in reversed(found.images.values())}
             for base in newest.values():

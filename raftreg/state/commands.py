@@ -130,9 +130,11 @@ IDEMPOTENCY_PRUNE_MAX = 2
 # Deletions that one command confirms, which takes a fraction of a millisecond.
 CONFIRMATIONS_MAX = 512
 # Servers that one command forgets or judges again; and projects that a zone names as unknown to it.
-SERVERS_MAX, OWNERS_MAX = 256, 1000
+SERVERS_MAX = 256
+OWNERS_MAX = 1000
 # Data stores of a zone whose places are known; and the IDs of one, which has several if it has further directories.
-STORES_MAX, PLACE_IDS_MAX = 256, 64
+STORES_MAX = 256
+PLACE_IDS_MAX = 64
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
 # It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
@@ -148,7 +150,8 @@ ATTRIBUTE_VERSIONS_MAX = 256
 
 # -- images -------------------------------------------------------------------------------------------------------
 
-check_attributes, check_metadata_size = NARROW.check_attributes, NARROW.check_metadata_size
+check_attributes = NARROW.check_attributes
+check_metadata_size = NARROW.check_metadata_size
 _short = text(NAME_CHARS_MAX)
 _number = integer(1)
 _reference = map_of({"number": _number, "uuid": uuid, "sequence": _number})
@@ -541,7 +544,8 @@ def validate(command: Any, level: int | None = None, *, in_session: bool = False
 
 
 def _check_create(command: CreateImage, rules: ImageRules) -> None:
-    properties, tags = command.get("properties"), command.get("tags")
+    properties = command.get("properties")
+    tags = command.get("tags")
     if properties or tags:
         rules.check_metadata_size(properties or {}, tags or [])
     status = command["attributes"].get("status", "queued")

@@ -57,7 +57,9 @@ class Refused(Exception):
 
     def __init__(self, code: str, message: str, **details: Any) -> None:
         super().__init__(message)
-        self.code, self.message, self.details = code, message, details
+        self.code = code
+        self.message = message
+        self.details = details
 
     def refusal(self) -> Refusal:
         return cast(Refusal, {"code": self.code, "message": self.message, **self.details})
@@ -220,7 +222,8 @@ class Context:
         """
         earlier = self._relisted.get(number)
         self._relisted[number] = before if earlier is None else earlier[0], after
-        had, has = before and before["locations"], after and after["locations"]
+        had = before and before["locations"]
+        has = after and after["locations"]
         if had != has:
             for key in data_keys(before) if before and had else ():
                 self._delete(key)
@@ -241,14 +244,20 @@ class Context:
 
     def attempt(self, action: Callable[[], _Done]) -> _Done:
         """Run `action`, and undo its writes if it raises Refused. Not for actions on sessions."""
-        outer, counters, rows_digest = self.view, self.head.counters(), self.head.rows_digest
-        projects, charged, relisted = dict(self._projects), set(self._charged), dict(self._relisted)
+        outer = self.view
+        counters = self.head.counters()
+        rows_digest = self.head.rows_digest
+        projects = dict(self._projects)
+        charged = set(self._charged)
+        relisted = dict(self._relisted)
         try:
             with outer.nested() as view:
                 self._use(view)
                 return action()
         except Refused:
-            self._projects, self._charged, self._relisted = projects, charged, relisted
+            self._projects = projects
+            self._charged = charged
+            self._relisted = relisted
             self.head.restore(counters)
             self.head.rows_digest = rows_digest
             raise
@@ -313,7 +322,8 @@ class Context:
         if row == new_project(row["project"]):
             self.head.projects -= self.delete(key)
             return
-        old, packed = self.get(key), pack(row)
+        old = self.get(key)
+        packed = pack(row)
         if old is None:
             self.head.projects += 1
             self.insert(key, packed)
@@ -330,7 +340,8 @@ class Context:
 
     def issue(self, count: int) -> int:
         """Issue `count` image numbers of the epoch's range; return the first."""
-        first, left = self.head.next_id, self.ids_left()
+        first = self.head.next_id
+        left = self.ids_left()
         if count > left:
             raise Refused(
                 "ids_exhausted", f"only {left} image numbers of this epoch are left; `raftreg recover` begins another"

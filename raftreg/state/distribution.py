@@ -45,7 +45,8 @@ def judge(
     The zone's report decides, and otherwise its locations. After a restore, the old report and prefetched locations
     prove nothing: the zone may have dropped the data since.
     """
-    name, is_outdated = zone["zone"], row is not None and row["epoch"] != epoch
+    name = zone["zone"]
+    is_outdated = row is not None and row["epoch"] != epoch
     reported: dict[int, LackReason | None] = {}
     if row is not None and not is_outdated:
         reported = dict.fromkeys(row["held"])
@@ -65,7 +66,8 @@ def judge(
 def report(view: Callable[[], View], now_us: int, query: Query) -> Generator[None, None, DistributionReport]:
     """Return the report, in short steps between which the state may change."""
     selection = yield from base_images.select(view, now_us, query.images, query.zones)
-    tally, epoch = _Tally(selection, query.names), Context(view()).epoch()["epoch"]
+    tally = _Tally(selection, query.names)
+    epoch = Context(view()).epoch()["epoch"]
     after = None
     while selection.images:
         zones, after = queries.list_zones(view(), after, min(_STEP_ZONES, 1 + _STEP_PAIRS // len(selection.images)))
@@ -82,7 +84,8 @@ class _Tally:
     """Adds up the verdicts of `judge` by image and by zone."""
 
     def __init__(self, selection: base_images.Selection, names: int) -> None:
-        self._selection, self._names_max = selection, min(names, NAMES_MAX // max(1, len(selection.images)))
+        self._selection = selection
+        self._names_max = min(names, NAMES_MAX // max(1, len(selection.images)))
         self._lacking: dict[str, int] = {}
         self._owed: dict[str, int] = {}
         self._unreachable = _no_zones()
@@ -102,7 +105,8 @@ class _Tally:
         }
 
     def add(self, zone: Zone, row: holdings.Row | None, epoch: int) -> None:
-        name, replaced = zone["zone"], set(row["replaced"] if row and row["epoch"] == epoch else ())
+        name = zone["zone"]
+        replaced = set(row["replaced"] if row and row["epoch"] == epoch else ())
         reported = row.get("verdicts", {}) if row and row["epoch"] == epoch else {}
         verdicts = {number: verdict for verdict, numbers in reported.items() for number in numbers}
         faults = []
@@ -130,7 +134,9 @@ class _Tally:
             zones["names"].append(name)
 
     def report(self) -> DistributionReport:
-        images, absent, left_out = list(self._images.values()), self._selection.absent, self._selection.left_out
+        images = list(self._images.values())
+        absent = self._selection.absent
+        left_out = self._selection.left_out
         for image in images:
             image["complete"] &= image["zones"] > 0
         return {

@@ -32,7 +32,8 @@ def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     end = command["epoch"] * EPOCH_IDS
     first = command.get("id_floor") or end - EPOCH_IDS + 1 + command.get("id_offset", 0)
     if ctx.head.is_first_release and "id_offset" not in command:
-        first, end = command.get("id_floor") or 0, NUMBER_MAX + 1
+        first = command.get("id_floor") or 0
+        end = NUMBER_MAX + 1
     skip_to(ctx, min(max(unknown + EPOCH_IDS_SKIPPED, first), end))
     revision = ctx.next_revision()
     row: Epoch = {

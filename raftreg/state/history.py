@@ -42,7 +42,9 @@ ACTS_WITH_USER_MAX = 512
 TEXT_BYTES_MAX = 128
 """Longer names are cut. IDs of Keystone have 32 or 64 characters."""
 # Of the changefeed, for one page: a few milliseconds.
-_SCAN_ROWS_MAX, _SCAN_BYTES_MAX, _PAGE_ACTS_MAX = 4000, 8 << 20, 500
+_SCAN_ROWS_MAX = 4000
+_SCAN_BYTES_MAX = 8 << 20
+_PAGE_ACTS_MAX = 500
 # A change record names its image within its first bytes.
 _HEAD_BYTES = 160
 
@@ -77,7 +79,8 @@ def _notable(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
     if "deleted" in change:
         yield "deleted", None
         return
-    image, changed = change["image"], change["changed"]
+    image = change["image"]
+    changed = change["changed"]
     if change["version"] == 1 or (change["op"] == "import_image" and not changed):
         yield "created", image["visibility"]
     if "status" in changed and image["status"] == "active":
@@ -150,7 +153,8 @@ class Keeper:
         change = unpack_row(packed_change) if ctx.head.level >= LEVEL else None
         if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
             return 0
-        number, size = change["number"], 0
+        number = change["number"]
+        size = 0
         if number not in self._histories:
             if ctx.get(uuid_key(change["uuid"])) != u64(number):  # its import was undone
                 return 0
@@ -192,7 +196,9 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
     ended = view.get(ended_history_key(image["revision"])) if "deleted" in image else None
     kept = unpack(ended)[2] if ended else kept_acts.read(view, image["number"])[0]
     acts = [act for act in map(Stored._make, kept) if act.revision > after]
-    name, size, following = pack(image["uuid"]), 0, None
+    name = pack(image["uuid"])
+    size = 0
+    following = None
     for rows, (key, packed) in enumerate(view.scan(change_key(after + 1), change_key(image["revision"] + 1))):
         if rows == _SCAN_ROWS_MAX or size >= _SCAN_BYTES_MAX or len(acts) >= _PAGE_ACTS_MAX:
             following = int.from_bytes(key[len(CHANGES) :], "big") - 1

@@ -28,7 +28,8 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
 
     The same key in the same scope with other arguments is refused.
     """
-    names, arguments = _names(ctx, command), hash16(pack(_arguments(command)))
+    names = _names(ctx, command)
+    arguments = hash16(pack(_arguments(command)))
     name = names[0]
     for known in names:
         if (value := ctx.get(KEYS + known)) is not None:
@@ -40,7 +41,8 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
         _prune(ctx)
     if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
         return Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later").result()
-    result, age_us = outcome(action, ctx, command), ctx.age_us
+    result = outcome(action, ctx, command)
+    age_us = ctx.age_us
     ctx.insert(KEYS + name, pack((age_us, arguments, without_images(ctx, result))))  # an IdempotencyRow
     ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)
     ctx.head.keys += 1

@@ -55,7 +55,8 @@ _BLANK: Any = dict.fromkeys(
 _POSITIONAL = frozenset(_BLANK)
 _LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
 _UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
-_OWNER_ID, _USER_ID = short("owner_id"), short("user_id")
+_OWNER_ID = short("owner_id")
+_USER_ID = short("user_id")
 
 
 def is_compact(row: bytes) -> bool:
@@ -64,9 +65,13 @@ def is_compact(row: bytes) -> bool:
 
 def compact_row(image: Image) -> bytes:
     """Return the compact row of an image, without a history."""
-    properties, versions = image["properties"], image["attribute_versions"]
-    size, md5, hashed = image["size"], image["checksum"], image["os_hash_value"]
-    names, values = [*map(short, properties)], [*map(short, properties.values())]
+    properties = image["properties"]
+    versions = image["attribute_versions"]
+    size = image["size"]
+    md5 = image["checksum"]
+    hashed = image["os_hash_value"]
+    names = [*map(short, properties)]
+    values = [*map(short, properties.values())]
     if properties.get("owner_id", 0) == image["owner"]:
         values[names.index(_OWNER_ID)] = None
     uploaded = versions.get("status", 0)
@@ -223,7 +228,11 @@ def read_image(view: View, number: int) -> Image | None:
 def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
     """Return what a compact row tells of its image's first act: time, Nova's `user_id`, owner and home zone."""
     fields = unpack_row(row)
-    home_zone, owner, created_at, names, values = fields[5], fields[6], fields[21], fields[24], fields[25]
+    home_zone = fields[5]
+    owner = fields[6]
+    created_at = fields[21]
+    names = fields[24]
+    values = fields[25]
     return created_at, values[names.index(_USER_ID)] if _USER_ID in names else None, owner, home_zone
 
 

@@ -92,7 +92,8 @@ _CONTENT = ("name", "owner", "os_hash_value", "tags", "properties", "locations",
 
 def create_image(ctx: Context, command: CreateImage, session: Session | None = None) -> ImageWritten:
     """Create an image. `session` is the gateway session that the command came in, if any."""
-    uuid, home_zone = command["uuid"], command.get("home_zone")
+    uuid = command["uuid"]
+    home_zone = command.get("home_zone")
     taken = ctx.get(uuid_key(uuid))
     if taken is not None:
         raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=int.from_bytes(taken, "big"))
@@ -522,7 +523,8 @@ def _unset(image: Image, unset: list[str], wanted: dict[str, Any]) -> list[str]:
 
 
 def _move_locations(ctx: Context, image: Image, command: UpdateImage) -> list[str]:
-    new, gone = command.get("add_locations") or (), command.get("remove_locations") or ()
+    new = command.get("add_locations") or ()
+    gone = command.get("remove_locations") or ()
     before = image["locations"]
     if gone:
         image["locations"] = locations.removed(image, gone, None if ctx.head.is_first_release else command.get("actor"))
@@ -532,7 +534,8 @@ def _move_locations(ctx: Context, image: Image, command: UpdateImage) -> list[st
 
 def _change_members(members: dict[str, Member], command: UpdateImage, now_us: int) -> list[str]:
     """Set and remove members; return the names of those that changed. The status of a new member is `pending`."""
-    given, removed = command.get("set_members") or {}, command.get("remove_members") or ()
+    given = command.get("set_members") or {}
+    removed = command.get("remove_members") or ()
     if both := [project for project in removed if project in given]:
         raise Refused("invalid", f"{both[0]} is both in set_members and in remove_members; decide for one")
     changed = [project for project in removed if members.pop(project, None) is not None]
@@ -551,7 +554,9 @@ def _change_members(members: dict[str, Member], command: UpdateImage, now_us: in
 
 def _check_whole(ctx: Context, before: Image, image: Image) -> None:
     """Check the rules that concern the whole image."""
-    was, status, rules = before["status"], image["status"], rules_at(ctx.head.level)
+    was = before["status"]
+    status = image["status"]
+    rules = rules_at(ctx.head.level)
     if status != was and status not in _TRANSITIONS[was]:
         raise Refused("invalid_transition", f"status cannot change from {was} to {status}", status=was)
     if was in ("active", "deactivated") and _data_differ(before, image):
@@ -603,7 +608,8 @@ def _merge_attribute_versions(image: Image, kept: int) -> None:
 def _reindex_plain(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
     moving = INDEXED.intersection([*changed, "updated_at"])
     plan = plan_of_changed(moving, any(name.startswith(MEMBER_PREFIX) for name in changed))
-    old, new = set(index_keys(before, plan)), set(index_keys(image, plan))
+    old = set(index_keys(before, plan))
+    new = set(index_keys(image, plan))
     for key in sorted(old - new):
         ctx.delete_derived(key)
     ctx.put_index_keys(sorted(new - old))

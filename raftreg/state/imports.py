@@ -99,7 +99,8 @@ def try_import(view: View, command: ImportImage) -> ImportStep:
 
 
 def _plan(ctx: Context, command: ImportImage) -> _Plan:
-    zone, given = command["zone"], command["image"].get("locations", [])
+    zone = command["zone"]
+    given = command["image"].get("locations", [])
     require_zone(ctx, zone)
     if any(location["zone"] != zone for location in given):
         raise Refused("forbidden", f"an import of zone {zone} can name data in that zone only")
@@ -131,7 +132,8 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
 
 def _exported(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
     """The record is what an export has left in Glance. The image counts as changed here while the two differ."""
-    zone, image = command["zone"], _lent(ctx, command, before)
+    zone = command["zone"]
+    image = _lent(ctx, command, before)
     differs = [name for name in _differences(_exportable(before), _exportable(record)) if name not in _SET_BY_GLANCE]
     if before["home_zone"] == zone or zone in before.get("imported", ()):
         image = _joined(image, command)
@@ -155,7 +157,8 @@ def _exportable(image: Image) -> Mapping[str, Any]:
 
 def _joined(before: Image, command: ImportImage) -> Image:
     """Return a copy with the command's mark. An image that no pass has brought is `exported`."""
-    zone, marks = command["zone"], before.get("imported", {})
+    zone = command["zone"]
+    marks = before.get("imported", {})
     image: Image = {**before, "imported": {**marks, zone: command["mark"]}}
     if zone not in marks:
         image["exported"] = True
@@ -175,7 +178,8 @@ def _lent(ctx: Context, command: ImportImage, before: Image) -> Image:
 
 def _image_of(ctx: Context, command: ImportImage) -> Image:
     """Return the record as a new image, without number and locations."""
-    given, zone = command["image"], command["zone"]
+    given = command["image"]
+    zone = command["zone"]
     members = {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()}
     # Consumers of the feed keep the highest version of a UUID. That of a withdrawn image was below this one.
     version = ctx.head.revision + 1
@@ -220,11 +224,13 @@ def _following(before: Image, record: Image) -> Image:
 
 def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
     """The UUID is that of an image which does not follow this zone's Glance."""
-    zone, given = command["zone"], command["image"].get("locations", [])
+    zone = command["zone"]
+    given = command["image"].get("locations", [])
     is_new = zone not in before.get("imported", ())
     here = {_place(location) for location in before["locations"] if location["zone"] == zone}
     exists = is_new and (before["home_zone"] == zone or any(_place(location) in here for location in given))
-    differs, hashes = _differences(before, record), list(_hashes(before, record))
+    differs = _differences(before, record)
+    hashes = list(_hashes(before, record))
     wrong: list[str] = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
     wrong += [] if all(hashes) else ["hash"]
     is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
@@ -264,7 +270,8 @@ def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record:
 
 def _marked(image: Image, command: ImportImage) -> Image:
     """Return a copy with the command's mark, and without the borrowed data that the zone's Glance no longer names."""
-    zone, named = command["zone"], {location["key"] for location in command["image"].get("locations", ())}
+    zone = command["zone"]
+    named = {location["key"] for location in command["image"].get("locations", ())}
     kept = [one for one in image["locations"] if one["key"] in named or not _is_borrowed_in(zone, one)]
     return {**image, "imported": {**image.get("imported", {}), zone: command["mark"]}, "locations": kept}
 
@@ -336,7 +343,8 @@ def _step(
 
 def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
     """The image follows the zone's Glance no more, and can't be withdrawn. Its borrowed data get their new keys."""
-    zone, uuid = command["zone"], command["uuid"]
+    zone = command["zone"]
+    uuid = command["uuid"]
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:
         return _step(ctx, uuid, None, "unchanged")
@@ -346,7 +354,8 @@ def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
         tombstone.pop("imported", None)
         ctx.put(tombstone_key(number), pack(tombstone))
     else:
-        image, keys = _unmarked({**before, "outlives_import": True}, zone), command.get("keys", {})
+        image = _unmarked({**before, "outlives_import": True}, zone)
+        keys = command.get("keys", {})
         image["locations"] = [_renamed(ctx, one, keys) if one["zone"] == zone else one for one in image["locations"]]
         _save(ctx, command, before, image)
     ctx.delete(import_key(zone, uuid))
@@ -364,7 +373,8 @@ def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Locat
 
 def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
     """Take the zone's part out of an image or its tombstone, and remove these if no other zone has a part."""
-    zone, uuid = command["zone"], command["uuid"]
+    zone = command["zone"]
+    uuid = command["uuid"]
     refuse_retired(ctx, zone)
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:

@@ -54,10 +54,14 @@ _OF_ALL = {"created_at": b"a", "size": b"b", "updated_at": b"c"}
 _OF_OWNER = {"created_at": b"f", "name": b"g", "size": b"h", "updated_at": b"i"}
 _OF_VALUES = {"tag": b"k", "member": b"l", "member_status": b"m", "listed_in": b"n", "held_by": b"o"}
 _sources = itemgetter("tags", "members", "visibility", "created_at")
-_HOME, _DATA, _BOTH = b"1", b"2", b"3"
+_HOME = b"1"
+_DATA = b"2"
+_BOTH = b"3"
 # Times before the year 4235 take 7 bytes, numbers below 2^29 take 4. The last two bits of a key tell which is longer.
-_SHORT_TIME_END, _SHORT_NUMBER_END = 0xFE << 48, 1 << 29
-_LONG_NUMBER, _LONG_TIME = 1, 2
+_SHORT_TIME_END = 0xFE << 48
+_SHORT_NUMBER_END = 1 << 29
+_LONG_NUMBER = 1
+_LONG_TIME = 2
 _END_BYTES = (11, 14, 13, 16)
 _LONG_NUMBER_MARK = 1 << 55
 
@@ -125,14 +129,19 @@ def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[byte
         return _listing_keys(before) if before else (), _listing_keys(after) if after else ()
     # Tags and members can have thousands of keys.
     of_values = _sources(before) != _sources(after) or before.get("listed_in") != after.get("listed_in")
-    old, new = set(_listing_keys(before, of_values)), set(_listing_keys(after, of_values))
+    old = set(_listing_keys(before, of_values))
+    new = set(_listing_keys(after, of_values))
     return old - new, new - old
 
 
 def _listing_keys(image: Image, of_values: bool = True) -> list[bytes]:
-    end, owner, home = _end(image), image["owner"], image["home_zone"]
-    name, size = text_sort_value(image["name"]) + end, _size(image["size"]) + end
-    updated, visibility = _time(image["updated_at"]) + end, image["visibility"]
+    end = _end(image)
+    owner = image["owner"]
+    home = image["home_zone"]
+    name = text_sort_value(image["name"]) + end
+    size = _size(image["size"]) + end
+    updated = _time(image["updated_at"]) + end
+    visibility = image["visibility"]
     kind = _of_kind(image["status"], visibility, image["disk_format"], image["container_format"])
     keys = [b"a" + end, b"b" + size, b"c" + updated, kind + end, _BY_NAME[visibility] + name]
     if owner is not None:
@@ -268,7 +277,8 @@ class _Compact(Layout):
         return self.number(min(ends)) if ends else None
 
 
-PLAIN, COMPACT = Layout(), _Compact()
+PLAIN = Layout()
+COMPACT = _Compact()
 LISTED = {index.scope or index.sort: index for index in INDEXES if index.scope is None or index.sort == "created_at"}
 """For each attribute or scope that has one, the index that lists the images with one value."""
 

@@ -20,7 +20,8 @@ Acts = Sequence[Sequence[Any]]
 
 def read(view: View, number: int) -> tuple[Acts, int]:
     """Return the acts of an image, and the bytes of the rows that `write` would replace."""
-    row, own = view.get(image_key(number)), view.get(history_key(number))
+    row = view.get(image_key(number))
+    own = view.get(history_key(number))
     if own is not None:
         return unpack(own), len(own)
     return (in_row(row), len(row)) if row is not None and is_compact(row) else ([], 0)
@@ -63,7 +64,8 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
 
     Revision and time count from the act before, and last fields that equal its ones are left out.
     """
-    found, (last_revision, last_time, last) = [], _before_first(row)
+    found = []
+    (last_revision, last_time, last) = _before_first(row)
     for revision, time, act, detail, user, project, zone, certificate, request, more, until in acts:
         rest = (short(user), short(project), zone, certificate, more, until)
         count = 0 if rest == last else len(rest)
@@ -71,7 +73,9 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
             count -= 1
         own = (revision - last_revision, time - last_time, short(act), short(detail), short(request))
         found.append(own + rest[:count])
-        last_revision, last_time, last = revision, time, rest
+        last_revision = revision
+        last_time = time
+        last = rest
     packed = pack(found)
     return packed if len(packed) <= HISTORY_BYTES_MAX else b""
 
@@ -80,9 +84,12 @@ def in_row(row: bytes) -> Acts:
     """Return the acts in the row of an image."""
     if not (packed := history_in(row)):
         return []
-    acts, (revision, time, last) = [], _before_first(row)
+    acts = []
+    (revision, time, last) = _before_first(row)
     for revisions, passed, act, detail, request, *rest in unpack(packed):
-        revision, time, last = revision + revisions, time + passed, (*rest, *last[len(rest) :])
+        revision = revision + revisions
+        time = time + passed
+        last = (*rest, *last[len(rest) :])
         user, project, zone, certificate, more, until = last
         who = (spelled(user), spelled(project), zone, certificate, spelled(request))
         acts.append([revision, time, spelled(act), spelled(detail), *who, more, until])

@@ -34,7 +34,8 @@ def _index_data_keys(ctx: Context, position: bytes, rows_max: int) -> bytes | No
 
 def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
     """Take one step to the next level."""
-    wanted, head = command["level"], ctx.head
+    wanted = command["level"]
+    head = ctx.head
     if wanted <= head.level:
         return {"level": head.level, "more": False, "revision": head.revision}
     if wanted > head.level + 1:
@@ -54,7 +55,8 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         ctx.read_layout()
         return {"level": head.level, "more": True, "revision": head.revision}
     ctx.delete(MIGRATION)
-    head.level, head.raising = wanted, 0
+    head.level = wanted
+    head.raising = 0
     ctx.read_layout()
     if head.is_first_release:
         head.rules = tables.Rules.LATER

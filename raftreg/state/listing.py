@@ -169,10 +169,13 @@ def _page_along(
     start, end = path.range(None if after is None else path.place(after), descending)
     number_of: Callable[[bytes], int]
     if isinstance(path.source, Index):
-        runs, lists = layout.runs(view, path.source, dict(wanted.equal)), _other_lists(view, layout, path, wanted)
+        runs = layout.runs(view, path.source, dict(wanted.equal))
+        lists = _other_lists(view, layout, path, wanted)
         number_of = layout.number
     else:
-        runs, lists, number_of = [Run(path.source)], [], int.from_bytes
+        runs = [Run(path.source)]
+        lists = []
+        number_of = int.from_bytes
     rows = heapq.merge(*(_places(view, run, start, end, descending) for run in runs), reverse=descending)
     for scanned, (place, value) in enumerate(rows):
         if len(page) == limit or scanned == SCAN_ROWS_MAX:
@@ -285,7 +288,8 @@ def _bounds(layout: Layout, wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
 def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
     given = dict(filters)
     reach = Reach(view) if given.pop("lost", False) else None
-    tags, properties = list(given.pop("tags", ())), dict(given.pop("properties", {}))
+    tags = list(given.pop("tags", ()))
+    properties = dict(given.pop("properties", {}))
     between = {name: (given.pop(f"{name}_min", None), given.pop(f"{name}_max", None)) for name in BETWEEN}
     if "member_status" in given:
         given["member_status"] = _membership(given.pop("member", None), given["member_status"])

@@ -113,7 +113,8 @@ def _apply_alone(view: View, index: int, now_us: int, command: Any, failed: Call
 def _described(command: Any) -> str:
     """Return the command's op and caller. It may not be valid."""
     fields = command if type(command) is dict else {}
-    op, actor = fields.get("op"), fields.get("actor")
+    op = fields.get("op")
+    actor = fields.get("actor")
     named = actor if type(actor) is dict else {}
     caller = [f"{kind} {named[kind]:.60}" for kind in ("gateway", "user", "project") if type(named.get(kind)) is str]
     return f"{op if type(op) is str else 'a command':.60} of {', '.join(caller) or 'an unnamed caller'}"
@@ -203,7 +204,9 @@ def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
     """Remove changes below `floor`, a bounded number of rows and bytes per command. Their acts are kept."""
     keeper = history.Keeper(ctx)
     wanted = min(command["floor"], ctx.head.revision + 1)
-    floor, end, removed_bytes = ctx.head.floor, min(wanted, ctx.head.floor + COMPACT_ROWS_MAX), 0
+    floor = ctx.head.floor
+    end = min(wanted, ctx.head.floor + COMPACT_ROWS_MAX)
+    removed_bytes = 0
     while floor < end and (removed_bytes < COMPACT_BYTES_MAX or ctx.head.is_first_release):
         key = change_key(floor)
         if (change := ctx.get(key)) is not None:

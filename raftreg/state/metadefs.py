@@ -13,7 +13,9 @@ from raftreg.state.tables import METADEFS, metadef_key, pack, prefix_end
 
 def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
     """Replace or delete a namespace. Repeating it changes nothing."""
-    name, definition, base = command["namespace"], command["definition"], command.get("base_revision")
+    name = command["namespace"]
+    definition = command["definition"]
+    base = command.get("base_revision")
     old: Metadef | None = ctx.row(metadef_key(name))
     found = 0 if old is None else old["revision"]
     if base not in (None, found):

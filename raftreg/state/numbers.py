@@ -80,7 +80,8 @@ def seal_blocks(ctx: Context, command: SealBlocks) -> BlocksSealed:
 
 def seal_all(ctx: Context, session: Session) -> int:
     """Seal the live blocks of a session; return how many."""
-    blocks, session["blocks"] = session["blocks"], []
+    blocks = session["blocks"]
+    session["blocks"] = []
     for first in blocks:
         _seal(ctx, first)
     ctx.touch(session)

@@ -46,7 +46,8 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
 
 def _image_of(command: OfferCopy) -> Image:
     """Return the image as the zone remembers it."""
-    given, zone = command["image"], command["zone"]
+    given = command["image"]
+    zone = command["zone"]
     known = {"size": None, "md5": None, "sha512": None}
     fields = {
         "number": command["number"],
@@ -81,7 +82,8 @@ def _image_of(command: OfferCopy) -> Image:
 
 def _check_home(ctx: Context, command: OfferCopy, present_home: str | None) -> None:
     """Refuse to take the place of a zone that may still send the image itself."""
-    zone, home = command["zone"], command["home"]
+    zone = command["zone"]
+    home = command["home"]
     if ctx.epoch()["epoch"] == 1:
         raise Refused("forbidden", "the registry was never restored, so it has lost no image")
     has_ended = home and is_retired(ctx.view, home) and present_home in (home, replication.heir(ctx.view, home))
@@ -92,7 +94,8 @@ def _check_home(ctx: Context, command: OfferCopy, present_home: str | None) -> N
 
 
 def _register(ctx: Context, command: OfferCopy, offered: Image) -> int:
-    zone, uuid = command["zone"], offered["uuid"]
+    zone = command["zone"]
+    uuid = offered["uuid"]
     if ctx.get(uuid_key(uuid)) is not None or archived.by_uuid(ctx.view, uuid):
         raise Refused("uuid_taken", f"another image has got UUID {uuid} since", uuid=uuid)
     _check_home(ctx, command, command["home"])
@@ -107,22 +110,27 @@ def _register(ctx: Context, command: OfferCopy, offered: Image) -> int:
     is_free = numbers.was_lost(ctx, command["number"], command["home"])
     images.save_new(ctx, command, image, command["number"] if is_free else None, like=offered)
     if is_deleted:
-        actor, number = command.get("actor"), image["number"]
+        actor = command.get("actor")
+        number = image["number"]
         images.delete_image(ctx, {"op": "delete_image", "image": {"number": number}, "rotated": True, "actor": actor})
     return image["number"]
 
 
 def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> None:
-    zone, image, like = command["zone"], before.copy(), before.copy()
+    zone = command["zone"]
+    image = before.copy()
+    like = before.copy()
     image["attribute_versions"] = dict(before["attribute_versions"])
     changed = ["locations"]
     if before["status"] not in _WITH_DATA:  # the registry has the create, and has lost the upload
         _check_home(ctx, command, before["home_zone"])
         fields: Mapping[str, Any] = offered
-        image, like = cast(Image, {**image, **{name: fields[name] for name in _OF_DATA}}), offered
+        image = cast(Image, {**image, **{name: fields[name] for name in _OF_DATA}})
+        like = offered
         changed += _OF_DATA
     elif "replication" in offered:
-        old, replica = before.get("replication", offered["replication"]), offered["replication"]["zones"][zone]
+        old = before.get("replication", offered["replication"])
+        replica = offered["replication"]["zones"][zone]
         longer = max(old["zones"].get(zone, replica), replica, key=lambda one: one.get("keep_s", 0))
         like["replication"] = {**old, "zones": old["zones"] | {zone: longer}}
     image["locations"] = locations.added(ctx, image, command["image"]["locations"], {"zone": zone})

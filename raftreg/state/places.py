@@ -124,7 +124,8 @@ def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
 
 
 def _may_be_one(view: View, first: Location, second: Location) -> bool:
-    one, other = _place(view, first), _place(view, second)
+    one = _place(view, first)
+    other = _place(view, second)
     return _is_one(one, other) or ("" in (*one["ids"], *other["ids"]) and _have_one_name(first, second))
 
 

@@ -16,7 +16,8 @@ from raftreg.state.zones import require_zone
 
 def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     """Replace or remove the zone's prefetched location of an image."""
-    zone, given = command["zone"], command["location"]
+    zone = command["zone"]
+    given = command["location"]
     require_zone(ctx, zone)
     packed, before = images.find_image(ctx, {"uuid": command["uuid"]}, None)
     old = next((at for at in before["locations"] if at["zone"] == zone and "prefetched" in at), None)

@@ -20,7 +20,8 @@ def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota
 
     None means that the image does not exist. Raises Refused with `quota_exceeded` if a sum would rise above its quota.
     """
-    old, new = _owned(before), _owned(after)
+    old = _owned(before)
+    new = _owned(after)
     if old == new:
         return []
     shares = ((new[0], 0, new[1] - old[1]),) if old[0] == new[0] else ((old[0], -1, -old[1]), (new[0], 1, new[1]))

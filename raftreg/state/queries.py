@@ -200,7 +200,8 @@ def first_change_since(view: View, time_us: int) -> int:
     It uses a binary search, since times rise with the revision, except where a leader's clock was wrong: around such
     changes the result may be too low or too high.
     """
-    low, high = compaction_floor(view), revision(view) + 1
+    low = compaction_floor(view)
+    high = revision(view) + 1
     while low < high:
         middle = (low + high) // 2
         changes = changes_since(view, middle - 1, 1, 1)

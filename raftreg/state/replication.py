@@ -148,7 +148,8 @@ def _place(
 
     An image that has got its home in the zone of its copy needs a second one: at its `origin`, if that still exists.
     """
-    view, home = ctx.view, image["home_zone"]
+    view = ctx.view
+    home = image["home_zone"]
     counted = places.separate(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
     holders: dict[str, bool] = {}  # whether the zone can read its copy, and that is in a place of its own
     for at in image["locations"]:
@@ -246,13 +247,15 @@ def adds_replica(command: UpdateImage, image: Image) -> bool:
 
 def count(ctx: Context, before: Image | None, after: Image | None) -> None:
     """Update sums and index: `after` was stored in place of `before`."""
-    old, new = _shares(before), _shares(after)
+    old = _shares(before)
+    new = _shares(after)
     if old == new:
         return
     for sign, shares in ((-1, old), (1, new)):
         for key, share in shares.items():
             if key.startswith(_MISSING):
-                row, stays = [], sign > 0
+                row = []
+                stays = sign > 0
             else:
                 row = [had + sign * more for had, more in zip(_sums(ctx.view, key), share, strict=True)]
                 stays = row[0] > 0
@@ -266,7 +269,8 @@ def _shares(image: Image | None) -> dict[bytes, list[int]]:
     """Return what the image adds to the rows of sums and index, by key."""
     if image is None or "replication" not in image:
         return {}
-    shares, size = {}, image["size"] or 0
+    shares = {}
+    size = image["size"] or 0
     for name, since in image["replication"]["rules"].items():
         shares[_SUMS + name.encode()] = [1, size, 0, 0] if since is None else [1, size, 1, size]
         if "of_volumes" in image["replication"]:
@@ -324,13 +328,15 @@ def report(view: View, now_us: int) -> RulesReport:
 def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[list[Image], bytes | None]:
     """Return images without the copies of a rule, those that have waited longest first, and the next `after`."""
     images: list[Image] = []
-    size, last = 0, after
+    size = 0
+    last = after
     for place in _places(view, name, after):
         if len(images) == rows_max or size >= _PAGE_BYTES_MAX:
             return images, last
         row = view.get(image_key(int.from_bytes(place[8:], "big"))) or b""
         images.append(unpack_image(row))
-        size, last = size + len(row), place
+        size = size + len(row)
+        last = place
     return images, None
 
 

@@ -40,7 +40,8 @@ def check(view: View, name: str, new_home: str) -> Zone:
     if zone is None:
         raise Refused("zone_not_found", f"zone {name} is not registered; `raftreg zone list` has all zones", zone=name)
     if "retired" in zone:
-        chosen, is_complete = zone["retired"]["new_home"], zone["retired"]["next_number"] is None
+        chosen = zone["retired"]["new_home"]
+        is_complete = zone["retired"]["next_number"] is None
         if chosen == new_home and is_complete:
             return zone
         if chosen != new_home and (is_complete or not is_retired(view, chosen)):

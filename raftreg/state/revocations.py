@@ -22,7 +22,8 @@ def listed(view: View) -> list[Revocation]:
 
 def revoke_certificates(ctx: Context, command: RevokeCertificates) -> CertificatesRevoked:
     """Record a revocation. A gateway loses its session, its blocks and its endpoint. Repeating it changes nothing."""
-    role, name = command["role"], command["name"]
+    role = command["role"]
+    name = command["name"]
     known = {(one["role"], one["name"]): one for one in listed(ctx.view)}
     if (role, name) not in known and len(known) >= REVOCATIONS_MAX:
         raise Refused("too_many_revocations", f"certificates of {REVOCATIONS_MAX} names are revoked, which is the most")

@@ -14,7 +14,8 @@ SELECTED_MAX = 100
 COPIES_MAX = 16
 KEEP_S_MAX = 3650 * 86_400
 
-_name, _value = text(255, empty=False), text(255)
+_name = text(255, empty=False)
+_value = text(255)
 
 
 def _set_of(check: Check, items_max: int) -> Check:

@@ -18,7 +18,9 @@ from raftreg.state.zones import refuse_retired
 
 def set_rule(ctx: Context, command: SetRule) -> RuleSet:
     """Replace or delete a rule. Repeating it changes nothing."""
-    name, rule, rules = command["name"], command["rule"], dict(rules_of(ctx.view))
+    name = command["name"]
+    rule = command["rule"]
+    rules = dict(rules_of(ctx.view))
     if rules.pop(name, None) == rule:
         return {"name": name, "changed": False, "revision": ctx.head.revision}
     if rule is not None:
@@ -40,7 +42,8 @@ def set_rule(ctx: Context, command: SetRule) -> RuleSet:
 
 def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
     """Take the next step of the pass. Without one it changes nothing."""
-    number, began_at = ctx.row(PASS), ctx.head.revision
+    number = ctx.row(PASS)
+    began_at = ctx.head.revision
     rows, following = ([], None) if number is None else part_of_images(ctx.view, number)
     for packed in rows:
         before = unpack_image(packed)

@@ -66,7 +66,8 @@ class Pass:
 
     def step(self, view: View, rows_max: int, bytes_max: int) -> bool:
         """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
-        watch, size = self.watch, 0
+        watch = self.watch
+        size = 0
         rows_end = self.rows + rows_max
         checks = _CHECKS if self._data_keys and not read_head(view).is_first_release else _CHECKS_WITHOUT_DATA_KEYS
         for key, value in view.scan(watch.position, _END):
@@ -108,7 +109,8 @@ def checked_rows(view: View, pieces: Iterator[list[tuple[bytes, bytes]]]) -> Ite
     total = 0
     for piece in pieces:
         # Most lists belong to one table that the digest does not cover.
-        first, last = piece[0][0][0], piece[-1][0][0]
+        first = piece[0][0][0]
+        last = piece[-1][0][0]
         if first != last or first in DIGESTED:
             total += sum(row_hash(key, value) for key, value in piece if key[0] in DIGESTED)
         yield piece

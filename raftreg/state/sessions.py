@@ -87,8 +87,10 @@ def open_session(ctx: Context, command: OpenSession) -> SessionOpened:
 
 def _is_from_older_epoch(ctx: Context, command: OpenSession) -> bool:
     """Whether the gateway's last acknowledgement is from an older epoch. Without one, its epoch is 0."""
-    acked, began = command.get("epoch", 0), command.get("epoch_began", 0)
-    epoch, time_us = ctx.epoch()["epoch"], ctx.epoch()["time"]
+    acked = command.get("epoch", 0)
+    began = command.get("epoch_began", 0)
+    epoch = ctx.epoch()["epoch"]
+    time_us = ctx.epoch()["time"]
     if acked > epoch or (acked == epoch and began != time_us):
         raise Refused(
             "epoch_unknown",
@@ -219,7 +221,8 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
     operations: the request may be a late copy. The answer tells a gateway whose store was rolled back, and its next
     session ends this one.
     """
-    acked, last = command["acked_sequence"], session["last_sequence"]
+    acked = command["acked_sequence"]
+    last = session["last_sequence"]
     if last > command["highest_sequence"]:
         return ctx.head.level < 2
     if acked > last:
@@ -279,7 +282,8 @@ def session_operation(ctx: Context, command: SessionOperation) -> OperationAppli
     the state.
     """
     session = live_session(ctx, command["session"], command["gateway"])
-    sequence, last = command["sequence"], session["last_sequence"]
+    sequence = command["sequence"]
+    last = session["last_sequence"]
     if sequence > last + 1:
         raise Refused(
             "sequence_gap",

@@ -67,16 +67,33 @@ TEXT_SORT_BYTES_MAX = 128
 SCOPE_BYTES_MAX = 64
 
 HEAD = b"!"
-IMAGES, TOMBSTONES, UUIDS, LISTING, CHANGES = b"I", b"T", b"U", b"L", b"C"
+IMAGES = b"I"
+TOMBSTONES = b"T"
+UUIDS = b"U"
+LISTING = b"L"
+CHANGES = b"C"
 IMPORTS = b"A"
-BLOCKS, ZONES, GATEWAYS, SESSIONS, RESULTS = b"B", b"Z", b"G", b"S", b"R"
-KEYS, KEYS_BY_AGE = b"K", b"E"
-EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
-MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
-HISTORIES, ENDED_HISTORIES = b"H", b"X"
-REPLICATION, SERVERS = b"Q", b"Y"
+BLOCKS = b"B"
+ZONES = b"Z"
+GATEWAYS = b"G"
+SESSIONS = b"S"
+RESULTS = b"R"
+KEYS = b"K"
+KEYS_BY_AGE = b"E"
+EPOCHS = b"P"
+PROJECTS = b"O"
+METADEFS = b"D"
+MIGRATION = b"M"
+CLOCK_JUMPS = b"J"
+REVOCATIONS = b"V"
+HISTORIES = b"H"
+ENDED_HISTORIES = b"X"
+REPLICATION = b"Q"
+SERVERS = b"Y"
 HOLDINGS = REPLICATION + b"h"
-ARCHIVE_FILES, ARCHIVED_NUMBERS, ARCHIVED_UUIDS = b"F", b"N", b"W"
+ARCHIVE_FILES = b"F"
+ARCHIVED_NUMBERS = b"N"
+ARCHIVED_UUIDS = b"W"
 
 DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWY")
 """Prefixes of canonical rows. The others are derived from them. The digest also covers the head's counters."""
@@ -569,7 +586,8 @@ def index_keys(image: Image, plan: IndexPlan = _ALL_INDEXES) -> list[bytes]:
     """Return the keys of an image in the indexes of a plan."""
     end = image["created_at"].to_bytes(8, "big") + image["number"].to_bytes(8, "big")
     fields: Mapping[str, Any] = image
-    ends, keys = [end], []
+    ends = [end]
+    keys = []
     for name, encode in _OTHER_SORTS:
         ends.append(encode(fields[name]) + end)
     for scope, prefixes in plan.by_value:

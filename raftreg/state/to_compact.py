@@ -14,7 +14,8 @@ from raftreg.state.image_rows import compact_row, is_compact, unpack_image
 from raftreg.state.tables import IMAGES, LISTING, history_key, index_keys, prefix_end, u64, unpack
 
 # In units of a step's `rows_max`: an image is as much work as four rows, and eight index rows are as much as one.
-_ROWS_PER_IMAGE, _INDEX_ROWS_PER_ROW = 4, 8
+_ROWS_PER_IMAGE = 4
+_INDEX_ROWS_PER_ROW = 8
 # Plain index rows that an image may gain after its conversion, on average, without a longer last step.
 _SPARE_ROWS = 4
 # A step also ends once it has read as many bytes of images and histories.
@@ -23,7 +24,8 @@ _STEP_BYTES_MAX = 512 * 1024
 
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
     """Take one step; see `levels.Migration`. A small state needs only one."""
-    start, index_rows = position[:-8] or IMAGES, int.from_bytes(position[-8:])
+    start = position[:-8] or IMAGES
+    index_rows = int.from_bytes(position[-8:])
     if start != LISTING:
         start, more = _convert(ctx, start, rows_max)
         index_rows += more
@@ -39,7 +41,10 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
     """Convert some images. Returns the key of the next one or LISTING, and how many plain index rows they have."""
-    plain, following, index_rows, size = [], LISTING, 0, 0
+    plain = []
+    following = LISTING
+    index_rows = 0
+    size = 0
     for count, (key, row) in enumerate(ctx.view.scan(start, prefix_end(IMAGES))):
         is_full = size >= _STEP_BYTES_MAX or index_rows >= rows_max * _INDEX_ROWS_PER_ROW
         if is_full or count * _ROWS_PER_IMAGE >= rows_max:
@@ -47,7 +52,8 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
             break
         image = unpack_image(row)
         acts = ctx.get(history_key(image["number"])) or b""
-        index_rows, size = index_rows + len(index_keys(image)) + _SPARE_ROWS, size + len(row) + len(acts)
+        index_rows = index_rows + len(index_keys(image)) + _SPARE_ROWS
+        size = size + len(row) + len(acts)
         if not is_compact(row):
             plain.append((key, image, acts))
     # LMDB frees no page for rows that shrink in place. Histories come last, into the room that page splits leave.

@@ -36,10 +36,12 @@ os_glance_importing_to_stores os_glance_failed_import os_glance_import_task
 WORDS = tuple(re.findall("[^ \n]+", _WORDS))
 _NUMBERS = {word: number for number, word in enumerate(WORDS)}
 # The length of the bytes tells what they were: digits have 16, 32 or 64; these two are padded.
-_UUID_BYTES, _REQUEST_BYTES = 17, 18
+_UUID_BYTES = 17
+_REQUEST_BYTES = 18
 _is_uuid = re.compile(r"(?:req-)?[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}").fullmatch
 # Of each direction: about a megabyte.
-_REMEMBERED_MAX, _REMEMBERED_CHARS_MAX = 4096, 128
+_REMEMBERED_MAX = 4096
+_REMEMBERED_CHARS_MAX = 128
 
 
 def short_digits(text: str | None) -> Short:

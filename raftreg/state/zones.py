@@ -41,7 +41,8 @@ def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
     """Register a zone, or change its endpoint and capabilities. Repeating it changes nothing."""
     refuse_retired(ctx, command["zone"])
     zone = _zone_or_new(ctx, command["zone"])
-    endpoint, capabilities = command.get("endpoint"), command.get("capabilities")
+    endpoint = command.get("endpoint")
+    capabilities = command.get("capabilities")
     if endpoint is None:
         endpoint = zone["endpoint"]
     if capabilities is None:
@@ -55,7 +56,8 @@ def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
 def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
     """Register a gateway of a zone, or change its endpoint. Repeating it changes nothing."""
     refuse_retired(ctx, command["zone"])
-    name, endpoint = command["gateway"], command.get("endpoint")
+    name = command["gateway"]
+    endpoint = command.get("endpoint")
     ensure_gateway(ctx, command, name, command["zone"], endpoint)
     zone = zone_row(ctx, command["zone"])
     assert zone is not None

@@ -93,7 +93,9 @@ def initialise(
 def initialise_as(data_dir: Path, like: Identity, *, recovering: bool = False) -> Identity:
     """The same for an identity, which gets a new `store_id`."""
     identity = dataclasses.replace(like, store_id=secrets.token_hex(8))
-    peer, observer, joined = identity.peer, identity.observer, identity.joined
+    peer = identity.peer
+    observer = identity.observer
+    joined = identity.joined
     if observer and peer in identity.peers:
         raise StoreError(f"{peer!r} is one of the cluster's voters; an observer needs a name of its own")
     if not observer and not joined and peer not in identity.peers:

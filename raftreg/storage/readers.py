@@ -23,7 +23,8 @@ class Readers:
     """`check` runs about once a second. `oldest_s` is the age of the oldest read transaction, 0 without one."""
 
     def __init__(self, env: lmdb.Environment, reader_max_s: float) -> None:
-        self._env, self._reader_max_s = env, reader_max_s
+        self._env = env
+        self._reader_max_s = reader_max_s
         self._lock_file = Path(env.path()) / "lock.mdb"
         self._since: dict[_Reader, float] = {}
         self.oldest_s = 0.0

@@ -47,8 +47,11 @@ class Chunk(NamedTuple):
 
 
 _LENGTH = struct.Struct(">I")
-_HEADER, _ROWS, _TRAILER = "header", "rows", "trailer"
-_ID_BYTES, _CHECKSUM_BYTES = 8, 16
+_HEADER = "header"
+_ROWS = "rows"
+_TRAILER = "trailer"
+_ID_BYTES = 8
+_CHECKSUM_BYTES = 16
 # Bytes that may wait in the page cache: writing back gigabytes at once would delay every fsync of the peer by seconds.
 _UNSYNCED_BYTES_MAX = 32 * MIB
 _ROWS_AT_ONCE = 64
@@ -110,7 +113,8 @@ def write_snapshot(
     `after_chunk(rows)` is called after each chunk with the number of rows written so far; it may raise to stop.
     """
     writer.write(_HEADER, reader.log_entry(index), reader.log_entry(index - 1))
-    checksum, written = blake2b(digest_size=_CHECKSUM_BYTES), 0
+    checksum = blake2b(digest_size=_CHECKSUM_BYTES)
+    written = 0
     pieces = checked_rows(reader.view(), _pieces(reader.rows()))
     for count, content in _contents(pieces, writer.chunk_bytes):
         checksum.update(writer.write_compressed(_ROWS, content))
@@ -134,10 +138,13 @@ def _contents(pieces: Iterator[list[Row]], chunk_bytes: int) -> Iterator[tuple[i
         parts = [(piece, encoded)] if len(encoded) <= chunk_bytes else [([row], msgpack.packb([row])) for row in piece]
         for rows, part in parts:
             packed.append(part)
-            count, size = count + len(rows), size + len(part)
+            count = count + len(rows)
+            size = size + len(part)
             if size >= chunk_bytes:
                 yield count, b"".join(packed)
-                packed, count, size = [], 0, 0
+                packed = []
+                count = 0
+                size = 0
     if packed:
         yield count, b"".join(packed)
 

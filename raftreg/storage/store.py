@@ -58,7 +58,10 @@ class StateReader:
     """Log and state of one commit. It pins pages of the file until it is closed."""
 
     def __init__(self, txn: lmdb.Transaction, log: Any, state: Any, closed: Callable[[], None]) -> None:
-        self._txn, self._log, self._state, self._closed = txn, log, state, closed
+        self._txn = txn
+        self._log = log
+        self._state = state
+        self._closed = closed
 
     def view(self) -> View:
         return View(self._txn, self._state)
@@ -222,7 +225,8 @@ class Store:
         except Exception as error:
             raise self.damaged(f"the head of the state cannot be read: {error}") from error
         first, last, last_term = (entries[0].log_index, *entries[-1][1:]) if entries else (1, 1, 0)
-        term, commit = self.hard_state()[0], self.commit_index()
+        term = self.hard_state()[0]
+        commit = self.commit_index()
         sentences = (
             (first - 1 <= index <= last, f"the state has applied {index}, but the log holds {first} to {last}"),
             (commit <= last, f"the commit index is {commit}, but the log ends at {last}"),
@@ -363,7 +367,8 @@ class Store:
     def load_log(self) -> list[LogEntry]:
         """All entries in order. Raises StoreError when the log is damaged."""
         entries: list[LogEntry] = []
-        previous, term = -1, 0
+        previous = -1
+        term = 0
         try:
             for key, value in self.txn.cursor(db=self._log):
                 entry = log_entry(bytes(key), value)
@@ -448,7 +453,8 @@ class Store:
         self._installing = None
         garbage = [g for g in self._garbage_generations if g != number] + [self.generation]
         self._put_garbage(garbage)
-        self.generation, self._state = number, database
+        self.generation = number
+        self._state = database
         self._row_watch = None  # it was for the rows of the last generation
         self._put_packed(_GENERATION, number)
         self.want_commit()

@@ -211,7 +211,8 @@ def _constant(kind: str) -> str | None:
 
 def _why_broken(term: Check) -> str | None:
     """Why a term can never match, or makes oslo.policy fail."""
-    kind, match = term.kind, term.match
+    kind = term.kind
+    match = term.match
     if kind in ("http", "https"):
         return "asks an HTTP server, which is not supported"
     if odd := odd_character(match if _constant(kind) else str(term)):
@@ -232,7 +233,8 @@ def _why_broken(term: Check) -> str | None:
 
 def _meant(term: Check) -> str:
     """The term that the writer of a valid one probably wanted; "" if it is that one."""
-    kind, match = term.kind, term.match
+    kind = term.kind
+    match = term.match
     constant = _constant(kind)
     if kind in _TRUTHS and match not in ("True", "False") and "%" not in match:
         match = str(match.strip("\"'").lower() in ("true", "1", "yes"))

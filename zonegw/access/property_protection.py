@@ -16,7 +16,8 @@ from zonegw.access.identity import Identity
 from zonegw.errors import ConfigError
 
 OPERATIONS = ("create", "read", "update", "delete")
-EVERYONE, NOBODY = "@", "!"
+EVERYONE = "@"
+NOBODY = "!"
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,7 +75,10 @@ class ImagesAdmission(Admission):
         self, config: Config, status: Status, metrics: GatewayMetrics, authenticator: Authenticator, answers: Answers
     ) -> None:
         super().__init__("images", answers, metrics.requests)
-        self._config, self._status, self._metrics, self._authenticator = config, status, metrics, authenticator
+        self._config = config
+        self._status = status
+        self._metrics = metrics
+        self._authenticator = authenticator
         self._cors = Cors(config.cors)
         self._links = Links(config.public_url, config.trusted_proxies)
         self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
@@ -142,21 +145,24 @@ class ImagesAdmission(Admission):
 
     def _known(self, request: web.Request) -> Client | None:
         """The client, if its token is good without a question to Keystone."""
-        headers, notes = request.headers, notes_of(request)
+        headers = request.headers
+        notes = notes_of(request)
         if self._config.trusted_proxies:
             notes["client"] = self._links.client(request) or request.remote
         notes["global_request_id"] = given_id(request)
         if "X-Service-Token" in headers:
             return None
         if (moment := self._connections.moment()) != self._moment:
-            self._moment, self._checked = moment, {}
+            self._moment = moment
+            self._checked = {}
         if (token := headers.get("X-Auth-Token")) not in self._checked:
             self._checked[token] = self._authenticator.known(token)
         return self._checked[token]
 
     async def _identified(self, request: web.Request) -> Client:
         """Raises what `Authenticator.identify` does."""
-        connections, headers = self._connections, request.headers
+        connections = self._connections
+        headers = request.headers
         sender = self._links.client(request) or connections.owner(request.protocol)
         shown = Credentials(
             sender, headers.get("X-Auth-Token"), headers.get("X-Service-Token"), request.method, request.path
@@ -172,7 +178,8 @@ class ImagesAdmission(Admission):
         """Give the request its identity; returns the caller whose shares it uses. Raises Forbidden and
         UnsupportedMediaType."""
         who = request._state[IDENTITY] = self._config.policy.recognise(client.identity)
-        notes, caller = notes_of(request), f"project {who.project}"
+        notes = notes_of(request)
+        caller = f"project {who.project}"
         notes["user"], notes["project"] = who.user, who.project
         PROJECT.set(who.project)
         if client.is_cached:
@@ -232,7 +239,8 @@ def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:
     wait = request.query.get("wait")
     if wait not in (None, "registry"):
         raise BadRequest(f"wait must be registry, not {wait!r:.60}")
-    text, longest = request.query.get("timeout"), limits.registry_wait_max_s
+    text = request.query.get("timeout")
+    longest = limits.registry_wait_max_s
     if text is None:
         return longest if wait else None
     if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]{1,6})?", text) or not 0 < float(text) <= longest:

@@ -49,9 +49,11 @@ def images_routes(
     encryption_keys: EncryptionKeys,
 ) -> list[web.RouteDef]:
     """The routes that work on the zone's database."""
-    limits, links = config.limits, Links(config.public_url, config.trusted_proxies)
+    limits = config.limits
+    links = Links(config.public_url, config.trusted_proxies)
     importing = ImportV2(images, data, imports, stores, limits)
-    members, pages = Members(images, shared_only=False), CachedPages(images)
+    members = Members(images, shared_only=False)
+    pages = CachedPages(images)
     v2 = ImagesV2(
         images, data, limits, links, downloads, importing.headers, config.show_locations, pages, stores, encryption_keys
     )

@@ -69,7 +69,8 @@ class CachedPages:
         version = images.predecessors.version(), images.policy.version, images.protections.version
         if version != self._version:
             self._pages.clear()
-            self._version, self._size_bytes = version, 0
+            self._version = version
+            self._size_bytes = 0
         return version
 
     def _keep(self, key: tuple[Identity, str, bool], pieces: list[bytes]) -> None:

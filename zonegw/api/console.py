@@ -24,7 +24,8 @@ _PARKED_PATH = "/zonegw/v1/parked"
 _RULE = "operate_zone"
 PARKED_ROWS_MAX = 100
 # Of one write: enough to recognize it. `zonegw parked show` has all of it.
-_CHANGED_MAX, _VALUE_CHARS_MAX = 8, 40
+_CHANGED_MAX = 8
+_VALUE_CHARS_MAX = 40
 
 
 class State(Protocol):
@@ -60,7 +61,8 @@ class Console:
 
     async def overview(self, request: web.Request) -> web.Response:
         """A tenant learns only what the headers of every answer say too."""
-        who, status = identity(request), self.status
+        who = identity(request)
+        status = self.status
         return json_response(
             {
                 "zone": self.config.zone,
@@ -98,7 +100,8 @@ class ParkedApi:
         return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
 
     def _summary(self, row: ParkedRow) -> dict[str, Any]:
-        write, reason = row["write"], row["reason"]
+        write = row["write"]
+        reason = row["reason"]
         command: Any = write["command"]
         changed = [*(_setting(*pair) for pair in command.get("set", {}).items()), *command.get("unset", ())]
         changed += ["data"] if command.get("add_locations") or command.get("remove_locations") else []

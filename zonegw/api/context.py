@@ -80,7 +80,8 @@ class _ImageList:
     def __init__(self, encode: Callable[[Image], bytes]) -> None:
         self._encode = encode
         self._pieces: list[bytes] = []
-        self._begun, self._size = [b'{"images":['], 0
+        self._begun = [b'{"images":[']
+        self._size = 0
 
     def add(self, image: Image) -> None:
         encoded = self._encode(image)
@@ -90,7 +91,8 @@ class _ImageList:
         self._size += len(encoded)
         if self._size >= _PIECE_BYTES:
             self._pieces.append(b"".join(self._begun))
-            self._begun, self._size = [], 0
+            self._begun = []
+            self._size = 0
 
     def ended(self, others: dict[str, Any]) -> list[bytes]:
         end = b"]," + orjson.dumps(others)[1:] if others else b"]}"

@@ -63,7 +63,8 @@ class Cors:
 
     def _allowed(self, request: web.Request) -> str | None:
         """The page's origin as the browser must read it; None if the page may do nothing."""
-        origin, allowed = request.headers.get("Origin"), self._rules.allowed_origin
+        origin = request.headers.get("Origin")
+        allowed = self._rules.allowed_origin
         if origin is None:
             return None
         return origin if origin in allowed else "*" if "*" in allowed else None

@@ -24,7 +24,8 @@ from zonegw.stores.disk import DiskHangs
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
 # Several pieces of each upload are on their way to disks and other gateways, and there are hundreds of uploads.
-PIECE_BYTES, _WHOLE_PIECE_MIN_BYTES = 256 << 10, 96 << 10
+PIECE_BYTES = 256 << 10
+_WHOLE_PIECE_MIN_BYTES = 96 << 10
 # The size of the client's whole file.
 SIZE_HEADER = "X-OpenStack-Image-Size"
 # From a balancer that has seen an earlier attempt. A client can harm only itself with it.
@@ -38,7 +39,8 @@ class Downloads:
     """Sends image data in answers, to at most `downloads_max` clients at a time."""
 
     def __init__(self, limits: Limits, reports: Reports | None = None) -> None:
-        self._limits, self._reports = limits, reports
+        self._limits = limits
+        self._reports = reports
         self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
     async def send(
@@ -74,7 +76,8 @@ async def has_data(request: web.Request, limits: Limits) -> bool:
 
 async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]:
     """The body in pieces. Raises BadRequest if the client sends too slowly."""
-    idle_s, rate = limits.upload_idle_max_s, limits.transfer_bytes_per_s_min
+    idle_s = limits.upload_idle_max_s
+    rate = limits.transfer_bytes_per_s_min
     request.content.set_read_chunk_size(limits.read_buffer_bytes)  # it is small while the upload waits
     if first := request.get(_FIRST_PIECE):
         yield first
@@ -119,7 +122,9 @@ async def _next_piece(request: web.Request) -> bytes:
 
 def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
     """What a PUT of data in the Images API v2 asks for. Raises BadRequest."""
-    uuid, size, md5 = request.match_info["id"].lower(), announced_size(request), announced_md5(request)
+    uuid = request.match_info["id"].lower()
+    size = announced_size(request)
+    md5 = announced_md5(request)
     upload = Upload(caller(request), uuid, size, md5, store, is_staged=is_staged)
     upload.is_measured, upload.is_repeated = SIZE_HEADER in request.headers, REPEATED_HEADER in request.headers
     return upload

@@ -48,7 +48,8 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
     found = RANGE.fullmatch(text.strip())
     if found is None:
         raise RangeUnsatisfiable(f"{text!r:.60} is no range of bytes: write START-END, START- or -LENGTH", size=size)
-    first, last = found["first"], found["last"]
+    first = found["first"]
+    last = found["last"]
     start = int(first) if first else max(0, size - int(last))
     end = min(int(last) + 1, size) if first and last else size
     if start >= end:
@@ -118,13 +119,15 @@ async def send_pieces(
 
 async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
     """The pieces. Another gateway that sends them may stand still or restart: it gets `file_call_max_s`, as a disk."""
-    clock, deadline = asyncio.get_running_loop().time, None
+    clock = asyncio.get_running_loop().time
+    deadline = None
     backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s, jitter=True)
     while start < end:
         try:
             async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
                 async for piece in pieces:
-                    start, deadline = start + len(piece), None
+                    start = start + len(piece)
+                    deadline = None
                     yield piece
             return
         except GatewaysAway:

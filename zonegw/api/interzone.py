@@ -108,9 +108,15 @@ class InterzoneHandlers:
     """What other zones can ask for."""
 
     def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
-        link, limits = blobs.machine.link, blobs.machine.link.limits
-        self._own, self._reader, self._uploads, self._orders = blobs.own_stores, blobs.reader, uploads, orders
-        self._traffic, self._bandwidth, self._limits = link.client.traffic, link.bandwidth, limits
+        link = blobs.machine.link
+        limits = blobs.machine.link.limits
+        self._own = blobs.own_stores
+        self._reader = blobs.reader
+        self._uploads = uploads
+        self._orders = orders
+        self._traffic = link.client.traffic
+        self._bandwidth = link.bandwidth
+        self._limits = limits
         self._pacing = link.client.pacing
         self._streams = Shares(limits.interzone_streams_max)
         self._puts = FairQueue(limits.interzone_streams_max, "remote uploads (limits.interzone_streams_max)")
@@ -168,7 +174,8 @@ class InterzoneHandlers:
 
     async def read_chunks(self, request: web.Request) -> web.StreamResponse:
         """One list of chunks, as frames."""
-        data, start = await self._data(request), int(request.match_info["start"])
+        data = await self._data(request)
+        start = int(request.match_info["start"])
         ranges.check([(start, data.size)], data.size)
         with self._stream(request):
             return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
@@ -194,14 +201,16 @@ class InterzoneHandlers:
     async def put(self, request: web.Request) -> web.Response:
         async with self._puts.place(request[CALLER]):
             uuid = request.headers.get(IMAGE_HEADER, "")
-            body, store = self._received(request), request.headers.get(STORE_HEADER)
+            body = self._received(request)
+            store = request.headers.get(STORE_HEADER)
             stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
         found = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
         return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
 
     async def order(self, request: web.Request) -> web.StreamResponse:
         """As `put`, but this zone fetches the data (`orders`)."""
-        uuid, store = request.headers.get(IMAGE_HEADER, ""), request.headers.get(STORE_HEADER)
+        uuid = request.headers.get(IMAGE_HEADER, "")
+        store = request.headers.get(STORE_HEADER)
         async with self._puts.place(request[CALLER]):
             answer = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
             return await send_pieces(request, web.StreamResponse(), answer, self._limits)

@@ -37,13 +37,15 @@ class Waiting:
     """Puts the waits before the handlers of the Images API."""
 
     def __init__(self, images: Images, projects: Projects) -> None:
-        self._images, self._projects = images, projects
+        self._images = images
+        self._projects = projects
 
     def before(self, route: web.RouteDef) -> web.RouteDef:
         if (wait := self._wait_for(route.method, route.path)) is None:
             return route
         handler: Handler = route.handler
-        store, catalogue = self._images.store, self._images.catalogue
+        store = self._images.store
+        catalogue = self._images.catalogue
 
         @wraps(handler)
         async def waiting(request: web.Request) -> web.StreamResponse:
@@ -85,7 +87,9 @@ class Waiting:
             await self._named(request, [int(name)])
 
     async def _named(self, request: web.Request, names: Iterable[str | int]) -> None:
-        who, read, catalogue = identity(request), self._images.store.committed(), self._images.catalogue
+        who = identity(request)
+        read = self._images.store.committed()
+        catalogue = self._images.catalogue
         lacking = [
             name
             for name in names
@@ -99,7 +103,8 @@ class Waiting:
             await self._own(request)
 
     async def _list_v2(self, request: web.Request) -> None:
-        who, images = identity(request), self._images
+        who = identity(request)
+        images = self._images
         if not who.is_admin and learnt.is_held(images.store.committed(), who.project):
             return
         query = parse_query(images.projects.query(request.query.items()), images.limits)
@@ -127,5 +132,6 @@ class Waiting:
             request[_IS_PARTIAL] = True
 
     async def _shared(self, request: web.Request) -> None:
-        who, member = identity(request), self._images.projects.inward(request.match_info["member"])
+        who = identity(request)
+        member = self._images.projects.inward(request.match_info["member"])
         await self._projects.require([member if who.is_admin else who.project])

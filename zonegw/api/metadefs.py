@@ -80,10 +80,12 @@ class MetadefsV2:
     # Namespaces.
 
     async def list(self, request: web.Request) -> web.Response:
-        who, query = identity(request), request.query
+        who = identity(request)
+        query = request.query
         self.metadefs.policy.require("get_metadef_namespaces", who)
         self.metadefs.policy.require("list_metadef_resource_types", who)
-        key, direction = query.get("sort_key", "created_at"), query.get("sort_dir", "desc")
+        key = query.get("sort_key", "created_at")
+        direction = query.get("sort_dir", "desc")
         if key not in SORT_KEYS or direction not in ("asc", "desc"):
             raise BadRequest(f"namespaces are sorted by {', '.join(SORT_KEYS)}, asc or desc")
         if query.get("visibility") not in (None, "", "public", "private"):
@@ -112,7 +114,8 @@ class MetadefsV2:
 
     async def update(self, request: web.Request) -> web.Response:
         """Replace what describes the namespace. What is in it stays."""
-        body, name = await self._body(request, "namespace"), request.match_info["namespace"]
+        body = await self._body(request, "namespace")
+        name = request.match_info["namespace"]
         if body.pop("namespace") != name:
             raise BadRequest("a namespace can't be renamed: create another one")
         body = {field: value for field, value in body.items() if field not in _PARTS}
@@ -177,7 +180,8 @@ class MetadefsV2:
         return json_response({part: [_item(metadef, part, one) for one in shown]})
 
     async def item(self, request: web.Request) -> web.Response:
-        part, name = request.match_info["part"], request.match_info["name"]
+        part = request.match_info["part"]
+        name = request.match_info["name"]
         metadef = self._found(request, f"get_metadef_{_ONE[part]}")
         prefix = _prefix(metadef, request.query.get("resource_type")) if part == "properties" else ""
         if not name.startswith(prefix):
@@ -215,13 +219,16 @@ class MetadefsV2:
         return json_response(_item(metadef, part, new), status=201)
 
     async def replace(self, request: web.Request) -> web.Response:
-        part, name, new = request.match_info["part"], request.match_info["name"], await self._body(request, "name")
+        part = request.match_info["part"]
+        name = request.match_info["name"]
+        new = await self._body(request, "name")
         action = f"modify_metadef_{_ONE[part]}"
         metadef = await self._change(request, action, lambda found: metadefs.replace(found, part, name, new))
         return json_response(_item(metadef, part, new))
 
     async def remove(self, request: web.Request) -> web.Response:
-        part, name = request.match_info["part"], request.match_info["name"]
+        part = request.match_info["part"]
+        name = request.match_info["name"]
         action = f"{'remove' if part == 'properties' else 'delete'}_metadef_{_ONE[part]}"
         await self._change(request, action, lambda found: metadefs.remove(found, part, name))
         return web.Response(status=204)
@@ -277,7 +284,8 @@ def _sort_value(metadef: Metadef, key: str) -> Any:
 
 
 def _matches(metadef: Metadef, query: Any) -> bool:
-    visibility, types = query.get("visibility"), query.get("resource_types")
+    visibility = query.get("visibility")
+    types = query.get("resource_types")
     if visibility not in (None, metadef["definition"].get("visibility", "private")):
         return False
     return not types or any(one["name"] in types.split(",") for one in _associations(metadef))

@@ -40,7 +40,8 @@ class RestoreLeases:
             wanted = msgspec.convert(await json_body(request, self.limits), _Request).projects
         except msgspec.ValidationError:
             raise BadRequest('the body must be {"projects": ["ID", ...]}') from None
-        run, now_s = request.match_info["run"], time.monotonic()
+        run = request.match_info["run"]
+        now_s = time.monotonic()
         self._leases = {holder: lease for holder, lease in self._leases.items() if lease[1] > now_s and holder != run}
         for holder, (held, _) in self._leases.items():
             if not held or not wanted or held & wanted or len(self._leases) >= _LEASES_MAX:

@@ -122,7 +122,8 @@ class ImagesV1:
         if body is None:
             image = await self.images.create(caller(request), None, attributes, properties, [], numbered=True)
         else:
-            size, new = _announced_size(request, meta), NewImage(attributes, properties)
+            size = _announced_size(request, meta)
+            new = NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
             image = await self._uploaded(request, upload, body, lambda: None)  # a repetition makes another image
         return self._answer(image, status=201)

@@ -86,7 +86,8 @@ def from_headers(headers: Iterable[tuple[str, str]]) -> Meta:
         prefix = next((one for one in (PROPERTY, META, COPY_FROM) if header.lower().startswith(one)), None)
         if prefix is None:
             continue
-        name, value = plain(decode(header[len(prefix) :])), decode(text)
+        name = plain(decode(header[len(prefix) :]))
+        value = decode(text)
         if prefix == META:
             _ATTRIBUTES.get(name, _ignored)(meta, name, value)
         elif prefix == COPY_FROM:

@@ -71,7 +71,8 @@ class ImportV2:
     @in_steps(Body.JSON)
     async def add_location(self, request: web.Request) -> web.Response:
         """Give the image the data at a URL: in place if Nova has put them into Ceph, else as a copy."""
-        wanted, uuid = parse_location(await json_body(request, self.limits)), request.match_info["id"]
+        wanted = parse_location(await json_body(request, self.limits))
+        uuid = request.match_info["id"]
         if wanted.uri and wanted.uri.startswith(RBD):
             await self.data.adopt_snapshot(caller(request), uuid, wanted.uri, wanted.sha512, client_tokens(request))
         else:

@@ -102,7 +102,8 @@ def _operation(content_type: str, operation: Any) -> tuple[str, str, Any]:
         verb = next((v for v in OPERATIONS if v in operation), None)
         path = operation.get(verb) if verb else None
     else:
-        verb, path = operation.get("op"), operation.get("path")
+        verb = operation.get("op")
+        path = operation.get("path")
     if verb not in OPERATIONS:
         raise BadRequest(f"Operations must be one of add, remove, replace, not {verb!r}")
     if verb != "remove" and "value" not in operation:

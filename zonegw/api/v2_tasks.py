@@ -124,7 +124,8 @@ def _matches(job: Job, query: Any) -> bool:
 
 def _sorted(jobs: list[Job], query: Any) -> list[Job]:
     """In the order of the query; the default is newest first."""
-    key, direction = query.get("sort_key", "created_at"), query.get("sort_dir", "desc")
+    key = query.get("sort_key", "created_at")
+    direction = query.get("sort_dir", "desc")
     if key not in SORTS or direction not in ("asc", "desc"):
         raise BadRequest(f"tasks are sorted by {', '.join(SORTS)}, asc or desc")
     return sorted(jobs, key=lambda job: (SORTS[key](job), job.id), reverse=direction == "desc")

@@ -71,7 +71,8 @@ class Audit:
         self._stores = stores
         self._garbage = garbage
         self._limits = limits
-        self._places, self._is_complete = places, is_complete
+        self._places = places
+        self._is_complete = is_complete
 
     async def find(self, older_than_h: float | None = None) -> tuple[list[Orphan], bool]:
         """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""

@@ -33,7 +33,8 @@ CACHE = ""
 # Takes 40 ms.
 _WAITED_FOR_MAX_BYTES = 16 << 20
 _TRUSTED_S = 86_400
-_REMEMBERED_MAX, _QUEUED_MAX = 20_000, 1024
+_REMEMBERED_MAX = 20_000
+_QUEUED_MAX = 1024
 # Hundreds of downloads may begin with a check.
 _PIECE_BYTES = 256 << 10
 _WITHHOLD_MAX_S = 2.0
@@ -60,7 +61,8 @@ class Findings:
         self.running: dict[Copy, asyncio.Task[bool]] = {}
         self.queued: dict[Copy, None] = {}
         self.checked_bytes = self.damaged = 0
-        self._bytes_per_s, self._free_at = bytes_per_s, 0.0
+        self._bytes_per_s = bytes_per_s
+        self._free_at = 0.0
 
     async def pace(self, size: int) -> None:
         """Wait as long as reading so many bytes may take."""
@@ -74,8 +76,12 @@ class Checks:
     def __init__(
         self, store: Store, catalogue: Catalogue, own: OwnStores, cache: DataCache, findings: Findings, ask: Ask
     ) -> None:
-        self._store, self._catalogue, self._own, self._ask = store, catalogue, own, ask
-        self.cache, self.findings = cache, findings
+        self._store = store
+        self._catalogue = catalogue
+        self._own = own
+        self._ask = ask
+        self.cache = cache
+        self.findings = findings
 
     def handlers(self) -> Handlers:
         return {NoteChecked: self._note}

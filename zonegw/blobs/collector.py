@@ -63,9 +63,17 @@ class Collector:
         places: Places,
         users: OtherUsers,
     ) -> None:
-        self._store, self._quarantine, self._limits, self._garbage = db.store, db.quarantine, db.config.limits, garbage
-        self._own, self._others, self._registry, self._deletions = own, others, registry, deletions
-        self._places, self._users, self._catalogue = places, users, db.catalogue
+        self._store = db.store
+        self._quarantine = db.quarantine
+        self._limits = db.config.limits
+        self._garbage = garbage
+        self._own = own
+        self._others = others
+        self._registry = registry
+        self._deletions = deletions
+        self._places = places
+        self._users = users
+        self._catalogue = db.catalogue
         self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
 
     @property
@@ -188,7 +196,8 @@ class Collector:
         orphans: dict[str, str] = {}
         for key in keys:
             with self._quarantine.row("garbage", key):
-                text, row = key.decode(), self._store.read().row("garbage", key) or {}
+                text = key.decode()
+                row = self._store.read().row("garbage", key) or {}
                 if is_adopted(text) and not is_borrowed(text):
                     adopted[text] = row.get("store", DEFAULT_STORE)
                 elif row.get("is_orphan"):

@@ -57,10 +57,18 @@ class Deletions:
     """`confirmations` by image number."""
 
     def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
-        self._db, self._store, self._catalogue, self._own = db, db.store, db.catalogue, own
-        self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
-        self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
-        self._feed, self._wake = db.feed_state, asyncio.Event()
+        self._db = db
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._own = own
+        self._zone = db.config.zone
+        self._limits = db.config.limits
+        self._now_us = db.now_us
+        self._garbage = ledger.garbage
+        self._trash = ledger.trash
+        self._registry = registry
+        self._feed = db.feed_state
+        self._wake = asyncio.Event()
         registry.on_link_change(lambda _is_up: self.ask())
 
     # In the transaction of a metadata change.

@@ -87,7 +87,9 @@ class Inquiry:
     """
 
     def __init__(self, db: Database, own: OwnStores, registry: Registry) -> None:
-        self._store, self._own, self._registry = db.store, own, registry
+        self._store = db.store
+        self._own = own
+        self._registry = registry
         self._silent: dict[str, str] = {}
 
     async def each(
@@ -95,7 +97,8 @@ class Inquiry:
     ) -> list[Found]:
         """Ask the registry about all images, and `examine` each with its answer."""
         answers = await self._registry.standings([_reference(image) for image in images]) if images else []
-        pairs, found = list(zip(images, answers, strict=True)), []
+        pairs = list(zip(images, answers, strict=True))
+        found = []
         for first in range(0, len(pairs), _AT_ONCE):
             begun = (examine(*pair) for pair in pairs[first : first + _AT_ONCE])
             for result in await asyncio.gather(*begun, return_exceptions=True):

@@ -13,7 +13,8 @@ def sha512_of(image: Image) -> str | None:
 
 def strongest(image: Image) -> tuple[str, str] | None:
     """Algorithm and value of the best hash that is known and can be computed here."""
-    algorithm, value = image["os_hash_algo"] or "", image["os_hash_value"]
+    algorithm = image["os_hash_algo"] or ""
+    value = image["os_hash_value"]
     if sha512 := sha512_of(image):
         return "sha512", sha512
     if value and algorithm in hashlib.algorithms_guaranteed and not algorithm.startswith("shake"):

@@ -65,7 +65,9 @@ class RunningTransfers:
 
     def __init__(self, gateway: str, own: OwnStores, others: InterzoneClient, limits: Limits) -> None:
         self.name = f"{gateway}/{mint_key()[:12]}"
-        self.own, self.others, self.limits = own, others, limits
+        self.own = own
+        self.others = others
+        self.limits = limits
         self.places = FairQueue(limits.uploads_max, "uploads (limits.uploads_max)")
         self.arrivals: dict[str, Arrival] = {}
         # What the next renewal gives up.
@@ -94,7 +96,9 @@ class Arrival:
 
     def __init__(self, key: str, transfers: RunningTransfers, ask: Ask, trust: Callable[[str], Trust]) -> None:
         self.ticket = Ticket(key, transfers.name)
-        self._transfers, self._ask, self._trust = transfers, ask, trust
+        self._transfers = transfers
+        self._ask = ask
+        self._trust = trust
         self.grant: Grant | None = None
         self.is_lost = self.may_be_owned = False
 
@@ -109,7 +113,9 @@ class Arrival:
         `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`.
         Only a copy into a deduplicating store of this zone can be `Listed`."""
         assert self.grant is not None
-        transfers, key, (zone, store) = self._transfers, self.ticket.key, self.grant.target
+        transfers = self._transfers
+        key = self.ticket.key
+        (zone, store) = self.grant.target
         check_size(size or 0, transfers.limits)
         if not isinstance(body, Listed):
             body = self._admitted(body, self.grant.allowance)
@@ -124,7 +130,9 @@ class Arrival:
     async def _write_here(
         self, store: str, body: AsyncIterator[bytes] | Listed, size: int | None, caller: str
     ) -> Stored:
-        own, ticket, ask = self._transfers.own, self.ticket, self._ask
+        own = self._transfers.own
+        ticket = self.ticket
+        ask = self._ask
         plan = await ask(BeginManifest(ticket, store)) if own.deduplicates(store) else None
         if plan is None:
             if isinstance(body, Listed):
@@ -135,7 +143,8 @@ class Arrival:
             with suppress(GatewayError):  # the copy can finish without it
                 await ask(NoteCheckpoint(ticket, store, key, uploads, trust.verified_us))
 
-        entries, trust = own.relatives(store, plan.description.owner, plan.description.server), self._trust(store)
+        entries = own.relatives(store, plan.description.owner, plan.description.server)
+        trust = self._trust(store)
         options = writer.Options(
             self._transfers.limits.disk_reserve_bytes,
             Relatives(entries, partial(add_parent, ask, ticket, store)),
@@ -175,12 +184,16 @@ class Ingest:
     def __init__(
         self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]], trust: Callable[[str], Trust]
     ) -> None:
-        self.transfers, self.ask, self._holders, self.trust = transfers, ask, holders, trust
+        self.transfers = transfers
+        self.ask = ask
+        self._holders = holders
+        self.trust = trust
 
     @asynccontextmanager
     async def arrival(self, key: str | None = None) -> AsyncIterator[Arrival]:
         """Data under a new key, or under one that another zone has chosen. Raises Conflict if that is being written."""
-        transfers, key = self.transfers, key or mint_key()
+        transfers = self.transfers
+        key = key or mint_key()
         if key in transfers.arrivals or key in transfers.abandoned:
             raise Conflict("there are data under this key already")
         arrival = transfers.arrivals[key] = Arrival(key, transfers, self.ask, self.trust)

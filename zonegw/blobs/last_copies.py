@@ -27,7 +27,8 @@ from zonegw.records import Image, Location
 logger = logging.getLogger(__name__)
 
 # Asking takes at most this part of the time.
-_ASKING_SHARE, _PAUSE_MIN_S = 0.05, 0.1
+_ASKING_SHARE = 0.05
+_PAUSE_MIN_S = 0.1
 _RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
 
 
@@ -55,8 +56,14 @@ class LastCopies:
         registry: Registry,
         reaches: Callable[[str], Awaitable[bool]],
     ) -> None:
-        self._db, self._store, self._limits, self._zone = db, db.store, db.config.limits, db.config.zone
-        self._trash, self._deletions, self._registry, self._reaches = kept, deletions, registry, reaches
+        self._db = db
+        self._store = db.store
+        self._limits = db.config.limits
+        self._zone = db.config.zone
+        self._trash = kept
+        self._deletions = deletions
+        self._registry = registry
+        self._reaches = reaches
         self.copies: _BySeries = {}
         self.unregistered: Counter[str | None] = Counter()
         self._homes: set[str] | None = None
@@ -91,7 +98,8 @@ class LastCopies:
         clock = asyncio.get_running_loop().time
         while True:
             self._wake.clear()
-            began, look_s = clock(), self._limits.deletions_look_s
+            began = clock()
+            look_s = self._limits.deletions_look_s
             try:
                 is_whole = await self._recover()
                 await self._ask_all()
@@ -107,11 +115,15 @@ class LastCopies:
                     await self._wake.wait()
 
     async def _ask_all(self) -> None:
-        after, copies, homes, unregistered = "", _BySeries(), set(), Counter[str | None]()
+        after = ""
+        copies = _BySeries()
+        homes = set()
+        unregistered = Counter[str | None]()
         while rows := list(
             islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
         ):
-            after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
+            after = rows[-1]["image"]["uuid"]
+            images = [row["image"] for row in rows]
             for image in images:  # for `backup_changed`
                 self.copies.setdefault(recovery_points.series(image), [_described(image)])
             if self._registry.up:
@@ -176,7 +188,8 @@ class LastCopies:
         return True
 
     def _take_back(self, txn: Txn, image: Image) -> None:
-        uuid, catalogue = image["uuid"], self._db.catalogue
+        uuid = image["uuid"]
+        catalogue = self._db.catalogue
         if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:
             return
         known = catalogue.data_keys(txn, uuid)

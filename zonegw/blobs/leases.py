@@ -50,7 +50,10 @@ class Leases:
     """The leases of a zone, at its leader, whose process is `holder`."""
 
     def __init__(self, store: Store, arrivals: Arrivals, jobs: Jobs, holder: str) -> None:
-        self._store, self._arrivals, self._jobs, self._holder = store, arrivals, jobs, holder
+        self._store = store
+        self._arrivals = arrivals
+        self._jobs = jobs
+        self._holder = holder
         # By holder, the renewals that it has missed in a row; by gateway, the holder that renewed last.
         self._missed: dict[str, int] = {}
         self._latest: dict[str, str] = {}
@@ -90,7 +93,8 @@ class Leases:
 
     async def _is_deserted(self, uuid: str, earlier: Ticket, asking: str) -> bool:
         holder = earlier.holder
-        renewals, missed = self._renewals[holder], self._missed.get(holder, 0)
+        renewals = self._renewals[holder]
+        missed = self._missed.get(holder, 0)
         looks = 0
         while earlier.key in self._arrivals.of_image(self._store.read(), uuid):
             lives = holder in (self._holder, asking) or self._renewals[holder] != renewals

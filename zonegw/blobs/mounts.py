@@ -61,7 +61,8 @@ class Mounts:
                 await self._store.writer(self.identify)
 
     def _note_unmounted(self) -> None:
-        before, self.unmounted = self.unmounted, None
+        before = self.unmounted
+        self.unmounted = None
         for store in self._files:
             if store.is_absent:
                 self.unmounted = (
@@ -75,7 +76,8 @@ class Mounts:
         return recorded(self._store.read(), store.name)
 
     def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
-        file, known = store.directory / IDENTITY_FILE, self._recorded(store)
+        file = store.directory / IDENTITY_FILE
+        known = self._recorded(store)
         if known is not None:
             return found == known
         if found is None:

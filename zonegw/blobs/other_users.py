@@ -46,9 +46,13 @@ class OtherUsers:
     """
 
     def __init__(self, db: Database, places: Places, registry: Registry) -> None:
-        self._store, self._catalogue, self._places, self._registry = db.store, db.catalogue, places, registry
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._places = places
+        self._registry = registry
         self._by_name: defaultdict[str, set[str]] = defaultdict(set)
-        self._resyncs, self._searched = 0, -1
+        self._resyncs = 0
+        self._searched = -1
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         self._note(key_of(uuid), txn.get("catalogue", key_of(uuid)) or b"")
@@ -88,7 +92,9 @@ class OtherUsers:
         return found
 
     async def _naming(self, names: set[str]) -> dict[str, Image | None]:
-        after, resyncs, most = b"", self._resyncs, self._store.limits.list_chunk_rows
+        after = b""
+        resyncs = self._resyncs
+        most = self._store.limits.list_chunk_rows
         while self._searched != resyncs and (rows := list(islice(self._store.read().scan("catalogue", after), most))):
             for key, row in rows:
                 self._note(key, row)

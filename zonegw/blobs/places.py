@@ -55,19 +55,24 @@ class Places:
     """What the registry has last said of the places, by zone and store. `run` keeps that and the registry current."""
 
     def __init__(self, config: Config, store: Store, own: OwnStores, registry: Registry) -> None:
-        self._store, self._own, self._registry, self._limits = store, own, registry, config.limits
+        self._store = store
+        self._own = own
+        self._registry = registry
+        self._limits = config.limits
         entries = (one for one in config.stores if isinstance(one, FilesystemConfig) and one.zone is None)
         self._further = {one.name: len(one.more_directories) for one in entries}
         self._ids: dict[str, list[str] | None] = dict.fromkeys(own.offered)
         self._zones: dict[str, dict[str, Place]] = {}
-        self._turn, self._heard = asyncio.Lock(), asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._heard = asyncio.Event()
         registry.on_position(lambda _position, _age_s: self._heard.set())
 
     def is_same(self, store: str, zone: str, other: str) -> bool | None:
         """Whether this zone's `store` and the store `other` of `zone` are one place; None if that is not known."""
         if (zone, other) == (self._own.zone, store):
             return True
-        ours, theirs = self._known(self._own.zone, store), self._known(zone, other)
+        ours = self._known(self._own.zone, store)
+        theirs = self._known(zone, other)
         return True if ours & theirs - {_UNKNOWN} else None if _UNKNOWN in ours | theirs else False
 
     def _known(self, zone: str, store: str) -> set[str]:

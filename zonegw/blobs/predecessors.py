@@ -55,13 +55,11 @@ class Predecessors:
     """Works at any gateway of a group."""
 
     def __init__(self, db: Database, own: OwnStores, cache: DataCache) -> None:
-        self._config, self._store, self._catalogue, self._own, self._cache = (
-            db.config,
-            db.store,
-            db.catalogue,
-            own,
-            cache,
-        )
+        self._config = db.config
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._own = own
+        self._cache = cache
         self._version: object = None
         self._has_names: tuple[object, bool] = None, True  # at that version of the store; it saves each GET a scan
         self._stand_ins: dict[str, StandIn] = {}

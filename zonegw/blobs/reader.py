@@ -24,7 +24,10 @@ class Reader:
     """Reads the committed view only, so it works at any gateway."""
 
     def __init__(self, store: Store, own: OwnStores, cache: DataCache, checks: Checks) -> None:
-        self._store, self._own, self._cache, self._checks = store, own, cache, checks
+        self._store = store
+        self._own = own
+        self._cache = cache
+        self._checks = checks
 
     def in_this_zone(self, image: Image) -> list[Location]:
         """The image's locations in this zone whose data are really the image's."""

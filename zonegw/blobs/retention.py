@@ -25,7 +25,8 @@ class Reason(Enum):
     SHARED = "shared object", "no other image or zone may use it"
 
     def __init__(self, label: str, until: str) -> None:
-        self.label, self.until = label, until
+        self.label = label
+        self.until = until
 
 
 class Evidence(NamedTuple):

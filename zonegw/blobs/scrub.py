@@ -37,13 +37,16 @@ logger = logging.getLogger(__name__)
 LOOK_S = 1.0
 # A gateway that has just started, or changed its role, has more urgent work than a pass that is due.
 _SETTLE_S = 600.0
-_SAVE_US, _HOUR_US = 60_000_000, 3_600_000_000
+_SAVE_US = 60_000_000
+_HOUR_US = 3_600_000_000
 # What the look for one key counts as.
 LOOK_BYTES = 64 << 10
 # Before the name of a family, in a position after all keys and packs.
 _LISTED = "~~"
 # A pass waits so long for a store that fails, or for this part of a short period. Then it leaves the store unverified.
-_PATIENCE_S, _PATIENCE_PART, _RETRY_MAX_S = 3600.0, 0.1, 60.0
+_PATIENCE_S = 3600.0
+_PATIENCE_PART = 0.1
+_RETRY_MAX_S = 60.0
 # The throughput of a pass is known after this part of the period.
 _MEASURED_PART = 0.1
 
@@ -78,7 +81,9 @@ class _Pass:
     """The passes over some `stores`, whose position is the row `name` in the table `meta` of `database`."""
 
     def __init__(self, database: Store, name: bytes, stores: list[str]) -> None:
-        self._database, self._name, self.stores = database, name, stores
+        self._database = database
+        self._name = name
+        self.stores = stores
         self.is_wanted = False
 
     def position(self) -> _Position:
@@ -96,8 +101,16 @@ class Scrub:
     """`local` is this machine's database."""
 
     def __init__(self, db: Database, local: Store, own: OwnStores, mounts: Mounts, checks: Checks, ask: Ask) -> None:
-        self._db, self._local, self._mounts, store, rules = db, local, mounts, db.store, db.config.scrub
-        self._store, self._own, self._checks, self._ask, self._now_us = store, own, checks, ask, db.now_us
+        self._db = db
+        self._local = local
+        self._mounts = mounts
+        store = db.store
+        rules = db.config.scrub
+        self._store = store
+        self._own = own
+        self._checks = checks
+        self._ask = ask
+        self._now_us = db.now_us
         self._period_us = rules.period_h * _HOUR_US
         objects = [one.name for one in own.remote() if rules.object_stores]
         self._disks = _Pass(local, b"scrub.disks", [one.name for one in own.files() if not one.is_shared])
@@ -141,7 +154,8 @@ class Scrub:
 
     def document(self) -> dict[str, Any]:
         positions = [one.position() for one in (self._disks, self._shared) if one.stores or one is self._disks]
-        ended_us, findings = min(position["ended_us"] or 0 for position in positions), self._checks.findings
+        ended_us = min(position["ended_us"] or 0 for position in positions)
+        findings = self._checks.findings
         return {
             "data_damaged": len(self.damaged()),
             "data_damage_found": findings.damaged,
@@ -164,7 +178,9 @@ class Scrub:
     def progress(self) -> tuple[int, float]:
         """The bytes that this gateway's running passes have read; and its average bytes per second, which are infinite
         until a pass has run long enough to tell."""
-        read_bytes, rate, is_known = 0, 0.0, False
+        read_bytes = 0
+        rate = 0.0
+        is_known = False
         for position in map(_Pass.position, self._own_passes()):
             if "read_bytes" in position and (age_us := self._now_us() - position["began_us"]) > 0:
                 is_running = position["after"] is not None
@@ -198,7 +214,8 @@ class Scrub:
                 await self._go_on(over, position)
 
     def _begun(self, over: _Pass, last: _Position) -> _Position:
-        now_us, has_catalogue = self._now_us(), self._db.catalogue.position(self._store.committed()) is not None
+        now_us = self._now_us()
+        has_catalogue = self._db.catalogue.position(self._store.committed()) is not None
         return last | {
             "began_us": now_us,
             "after": "",
@@ -208,7 +225,9 @@ class Scrub:
         }
 
     async def _go_on(self, over: _Pass, position: _Position) -> None:
-        saved_us, after, gapless = self._now_us(), position["after"] or "", position.get("gapless", {})
+        saved_us = self._now_us()
+        after = position["after"] or ""
+        gapless = position.get("gapless", {})
         position["gapless"] = {one: gapless[one] for one in over.stores if gapless.get(one) == position["began_us"]}
         while (key := owners.next_key(self._store.committed(), after)) is not None:
             await self._pace(position, LOOK_BYTES)
@@ -240,7 +259,8 @@ class Scrub:
     ) -> None:
         """Repeat a check that fails, so that a short outage doesn't void a pass of weeks. After too long, or once
         another pass is wanted, the store has a gap in this pass."""
-        left_s, backoff = min(_PATIENCE_S, _PATIENCE_PART * self._period_us / 1e6), Backoff(LOOK_S, _RETRY_MAX_S)
+        left_s = min(_PATIENCE_S, _PATIENCE_PART * self._period_us / 1e6)
+        backoff = Backoff(LOOK_S, _RETRY_MAX_S)
         while True:
             with _attempt(f"the check of {what} in store {store}"):
                 await self._require_mounted(store)
@@ -271,7 +291,8 @@ class Scrub:
     async def _check_store(self, store: str, over: _Pass, position: _Position) -> None:
         """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
         if self._own.may_have_manifests(store):
-            here, saved_us = self._own.pack_stores[store].places()[0], self._now_us()
+            here = self._own.pack_stores[store].places()[0]
+            saved_us = self._now_us()
             async with aclosing(here.names()) as objects:
                 async for name, size, _ in objects:
                     reached = f"~{store} {name[:2]}"  # after all keys
@@ -281,7 +302,8 @@ class Scrub:
                     check = partial(self._check_container, store, pack_store.Copy(here, name, size))
                     await self._insist(over, position, store, name, check)
                     if abs(self._now_us() - saved_us) > _SAVE_US:
-                        saved_us, position["after"] = self._now_us(), reached
+                        saved_us = self._now_us()
+                        position["after"] = reached
                         await over.save(position)
         await self._local.writer(self._mounts.identify)
         if not await self._own.reaches(store):
@@ -298,7 +320,9 @@ class Scrub:
 
     async def _check_listed(self, over: _Pass, position: _Position) -> None:
         """The sha512 of each server's latest copy that came by lists of chunks; if that is wrong, of those before."""
-        read, saved_us, after = self._store.committed, self._now_us(), position["after"] or ""
+        read = self._store.committed
+        saved_us = self._now_us()
+        after = position["after"] or ""
         family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
         while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
             await self._pace(position, LOOK_BYTES)
@@ -338,10 +362,13 @@ class Scrub:
                 del queued[copy]
 
     async def _replace_damaged(self) -> None:
-        own, clock, retry_at = self._own, asyncio.get_running_loop().time, 0.0
+        own = self._own
+        clock = asyncio.get_running_loop().time
+        retry_at = 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            shortfalls, misses = own.shortfalls, own.misses
+            shortfalls = own.shortfalls
+            misses = own.misses
             if not (shortfalls or misses) and clock() < retry_at:
                 continue
             for files in own.files():

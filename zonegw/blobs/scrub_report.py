@@ -18,7 +18,8 @@ from zonegw.errors import GatewayError
 
 LEVEL = 6
 # A count of the data is followed by a pause of so many times its duration.
-_REST, _REST_MAX_S = 200, 3600.0
+_REST = 200
+_REST_MAX_S = 3600.0
 _KEYS_AT_ONCE = 64
 
 
@@ -33,7 +34,10 @@ class Verified:
     """Collects when the zone's data stores were last verified, for the registry's report by server."""
 
     def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, ask: Ask) -> None:
-        self._db, self._own, self._scrub, self._ask = db, own, passes, ask
+        self._db = db
+        self._own = own
+        self._scrub = passes
+        self._ask = ask
 
     def handlers(self) -> Handlers:
         return {NoteVerified: self._note}
@@ -48,7 +52,8 @@ class Verified:
     def of_zone(self) -> dict[str, int]:
         """By store, in microseconds. Files on the disks of a group have the oldest time of all its gateways. A store is
         left out if it was never verified, or only by a clock that was ahead."""
-        times, now_us = self._scrub.verified(shared=False), self._db.now_us()
+        times = self._scrub.verified(shared=False)
+        now_us = self._db.now_us()
         for noted in map(self._noted, self._own.gateways()[1:]):
             times = {store: min(at_us, noted.get(store, 0)) for store, at_us in times.items()}
         times |= self._scrub.verified(shared=True)
@@ -58,7 +63,8 @@ class Verified:
         """Keep this gateway's times in the database of its group; never returns."""
         while True:
             await asyncio.sleep(scrub.LOOK_S)
-            gateways, times = self._own.gateways(), self._scrub.verified(shared=False)
+            gateways = self._own.gateways()
+            times = self._scrub.verified(shared=False)
             if gateways and times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
                 with suppress(GatewayError):
                     await self._ask(NoteVerified(gateways[0], times))
@@ -72,7 +78,11 @@ class Throughput:
     """Compares the throughput of this gateway's scrub with what its data need."""
 
     def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, cache: DataCache) -> None:
-        self._db, self._own, self._scrub, self._cache, self._rules = db, own, passes, cache, db.config.scrub
+        self._db = db
+        self._own = own
+        self._scrub = passes
+        self._cache = cache
+        self._rules = db.config.scrub
         self._data_bytes = 0
 
     def _rates(self) -> tuple[int, int]:
@@ -105,7 +115,11 @@ class Throughput:
 
     async def _count(self) -> int:
         """The bytes that the passes of one period read. It sends no request to a store."""
-        db, key, count, sizes, latest = self._db, "", 0, Counter[str](), dict[str, tuple[int, int]]()
+        db = self._db
+        key = ""
+        count = 0
+        sizes = Counter[str]()
+        latest = dict[str, tuple[int, int]]()
         passes = self._scrub.stores_by_pass()
         stores = {store for some in passes for store in some}
         files = {one.name: one.used_bytes for one in self._own.files()}

@@ -106,7 +106,8 @@ def _is_build(former: Former, rival: Rival) -> bool:
 
 def _is_just_renamed(former: Former) -> bool:
     """Whether the first rename of a swap, and nothing else, has just taken the name from the image."""
-    row, image = former.row, former.image
+    row = former.row
+    image = former.image
     if image is None or "deleted" in row or image["visibility"] != "public" or image["os_hidden"]:
         return False
     return row["is_recent"] and _has_build_suffix(image, row["name"])

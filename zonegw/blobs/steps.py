@@ -50,7 +50,8 @@ class Steps:
     """Takes steps on the zone's database."""
 
     def __init__(self, store: Store, zone: str) -> None:
-        self._store, self._zone = store, zone
+        self._store = store
+        self._zone = zone
         self._handlers: Handlers = {}
         self.kinds: dict[str, type[Step[Any]]] = {}
 

@@ -297,7 +297,8 @@ class OwnStores:
     async def find_here(self, name: str, key: str, size: int | None = None) -> Data | None:
         """Whole data at this gateway. Data of another `size` than expected are damaged and treated as missing,
         because a client could take them for complete."""
-        store, named = self.get(name), keys.name_of(key)
+        store = self.get(name)
+        named = keys.name_of(key)
         there = await store.size(named)
         if there is None or size not in (None, there):
             if there is not None:

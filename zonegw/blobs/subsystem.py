@@ -57,8 +57,10 @@ class MachineBlobs:
         name: str,
         now_us: Callable[[], int],
     ) -> None:
-        limits, catalogue = config.limits, Catalogue(now_us=now_us)
-        self.store, self.own_stores = store, own
+        limits = config.limits
+        catalogue = Catalogue(now_us=now_us)
+        self.store = store
+        self.own_stores = own
         own.follow(rows)
         addresses.record(store, config)
         self.mounts = Mounts(store, own.files(), limits)
@@ -87,9 +89,17 @@ class Blobs(Subsystem):
     OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused", "unregistered_images")
 
     def __init__(self, db: Database, machine: MachineBlobs, registry: Registry, jobs: Jobs, ask: Ask | None) -> None:
-        config, store, catalogue, own = db.config, db.store, db.catalogue, machine.own_stores
-        zone, limits, client = config.zone, config.limits, machine.link.client
-        self._db, self.machine, self.own_stores, self.cache = db, machine, own, machine.cache
+        config = db.config
+        store = db.store
+        catalogue = db.catalogue
+        own = machine.own_stores
+        zone = config.zone
+        limits = config.limits
+        client = machine.link.client
+        self._db = db
+        self.machine = machine
+        self.own_stores = own
+        self.cache = machine.cache
         store.on_lack(self.cache.give_way)
         self.steps = Steps(store, zone)
         ask = ask or self.steps.take
@@ -146,7 +156,8 @@ class Blobs(Subsystem):
         return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
 
     def document(self) -> dict[str, Any]:
-        read, full = self._db.store.committed(), self.forecast.full()
+        read = self._db.store.committed()
+        full = self.forecast.full()
         return (
             self.scrub.document()
             | self.scrub_throughput.document()
@@ -201,8 +212,10 @@ class Blobs(Subsystem):
 
     def room_left(self) -> dict[str, int]:
         """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""
-        store, limits = self._db.store, self._db.config.limits
-        device, evictable = store.directory.stat().st_dev, max(0, self.cache.used_bytes - self.cache.pinned_bytes)
+        store = self._db.store
+        limits = self._db.config.limits
+        device = store.directory.stat().st_dev
+        evictable = max(0, self.cache.used_bytes - self.cache.pinned_bytes)
         room = {
             "limits.store_soft_limit_bytes": limits.store_soft_limit_bytes - store.used_bytes(),
             "disk": free_bytes(store.directory) + evictable - limits.disk_reserve_bytes,

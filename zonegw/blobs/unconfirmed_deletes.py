@@ -60,11 +60,19 @@ class UnconfirmedDeletes:
     def __init__(
         self, db: Database, ledger: Ledger, deletions: Deletions, own: OwnStores, link: Registry, ask: Ask
     ) -> None:
-        self._store, self._catalogue, self._queue, self._deletions = db.store, db.catalogue, db.queue, deletions
-        self._trash, self._garbage = ledger.trash, ledger.garbage
-        self._own, self._link, self._ask, self._rules = own, link, ask, db.config.deletion
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._queue = db.queue
+        self._deletions = deletions
+        self._trash = ledger.trash
+        self._garbage = ledger.garbage
+        self._own = own
+        self._link = link
+        self._ask = ask
+        self._rules = db.config.deletion
         self._lacks_room = asyncio.Event()
-        self._size, self._is_needed = 0, False
+        self._size = 0
+        self._is_needed = False
 
     @property
     def size(self) -> int:
@@ -100,7 +108,8 @@ class UnconfirmedDeletes:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._store.limits.deletions_look_s):
                     await self._lacks_room.wait()
-            began, self._is_needed = clock(), self._lacks_room.is_set()
+            began = clock()
+            self._is_needed = self._lacks_room.is_set()
             self._lacks_room.clear()
             waived = (Reason.UNCONFIRMED, Reason.RETENTION_PERIOD) if self._rules.release_unconfirmed else ()
             await self.release(waived if self._is_needed else None)
@@ -128,7 +137,8 @@ class UnconfirmedDeletes:
         return released, kept
 
     def _chunks(self, table: str) -> Iterator[list[bytes]]:
-        after, rows_max = b"", self._store.limits.prune_batch_max
+        after = b""
+        rows_max = self._store.limits.prune_batch_max
         while not self._link.up and (rows := list(islice(self._store.read().scan(table, after), rows_max))):
             after = rows[-1][0] + b"\x00"
             yield [key for key, _ in rows]
@@ -136,10 +146,12 @@ class UnconfirmedDeletes:
     def _pending(self, txn: Txn, key: bytes) -> Held | None:
         """An image whose delete waits in the queue."""
         row: OverlayRow = txn.row("overlay", key)
-        patches, uuid = row["patches"], uuid_text(key)
+        patches = row["patches"]
+        uuid = uuid_text(key)
         if not patches or (patches[-1]["kind"], patches[-1]["state"]) != ("delete", "pending"):
             return None
-        registered, create = self._catalogue.registered(txn, uuid), overlay.pending_create(row)
+        registered = self._catalogue.registered(txn, uuid)
+        create = overlay.pending_create(row)
         image = overlay.effective(registered, row | {"patches": patches[:-1]})
         if image is None or self._catalogue.has_namesake(txn, uuid):
             return None

@@ -39,8 +39,14 @@ class Unseen:
     def __init__(
         self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: Registry
     ) -> None:
-        self._db, self._store, self._catalogue, self._limits = db, db.store, db.catalogue, db.config.limits
-        self._unregistered, self._deletions, self._own, self._registry = unregistered, deletions, own, registry
+        self._db = db
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._unregistered = unregistered
+        self._deletions = deletions
+        self._own = own
+        self._registry = registry
         self._wake = asyncio.Event()
         # The images whose data were looked for since the stores were last searched for lost data.
         self._looked_for: set[str] = set()
@@ -76,7 +82,8 @@ class Unseen:
     async def _ask_all(self) -> None:
         if self._rechecks != self._own.rechecks or not self.homes:
             self._looked_for, self._rechecks = set(), self._own.rechecks
-        after, homes = b"", Counter[str | None]()
+        after = b""
+        homes = Counter[str | None]()
         while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
             keys = [key for key, _ in rows]
             await each_row(keys, partial(self._ask, homes), self._guard)
@@ -114,7 +121,8 @@ class Unseen:
         status: DeletionStatus = (
             "live" if answer["standing"] == "live" else "deleted" if answer["number"] else "unknown"
         )
-        uuid, read = image["uuid"], self._store.committed()
+        uuid = image["uuid"]
+        read = self._store.committed()
         if (row := row_of(read, uuid)) is None or status == "deleted":
             return status, image, False
         registered = row["registered"]
@@ -133,7 +141,8 @@ class Unseen:
         return status, image, present is not None and not self._catalogue.shows(present)
 
     def _settle(self, txn: Txn, row: UnseenRow, status: DeletionStatus, image: Image) -> None:
-        uuid, is_unregistered = image["uuid"], "registered" in row
+        uuid = image["uuid"]
+        is_unregistered = "registered" in row
         if status == "deleted" and row.get("registered") is None:  # else the changefeed brings the delete
             logger.info("image %s was deleted while the changefeed did not reach this zone", uuid)
             self._unregistered.remove(txn, row)

@@ -51,7 +51,8 @@ def _list(arguments: argparse.Namespace) -> int:
 
 def _seed(arguments: argparse.Namespace) -> int:
     size = arguments.file.stat().st_size if arguments.file.is_file() else ""  # a pipe has none
-    path, directory = f"/cache/{arguments.image}/file?size={size}", configured(arguments).data_dir
+    path = f"/cache/{arguments.image}/file?size={size}"
+    directory = configured(arguments).data_dir
     with (
         arguments.file.open("rb") as file,
         exchange(directory, "PUT", path, iter(lambda: file.read(PIECE_BYTES), b"")) as answer,

@@ -106,7 +106,8 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
 
 
 def _gateway_problems(chosen: Config) -> list[str]:
-    problems, keystone = [], chosen.auth.keystone
+    problems = []
+    keystone = chosen.auth.keystone
     if chosen.tls is not None:
         files = WithRenewal(chosen.tls, chosen.data_dir)
         problems += config_check.certificate_problems(files, chosen.gateway, "gateway", chosen.zone)

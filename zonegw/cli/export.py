@@ -33,7 +33,8 @@ def _export(arguments: argparse.Namespace) -> int:
     counts = dict.fromkeys(("images", "pending", "parked", "data_files"), 0)
     failed: dict[str, str] = {}
     for document in documents(arguments, everything=arguments.all):
-        uuid, data = document["uuid"], None
+        uuid = document["uuid"]
+        data = None
         try:
             data = _save_data(arguments, document["copies"], directory / f"{uuid}.data")
         except RuntimeError as error:
@@ -89,7 +90,8 @@ def _has(file: Path, sha512: str | None) -> bool:
 
 def verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
     """The pieces. Raises RuntimeError after the last if they are not the data of the copy."""
-    digest, size = hashlib.sha512(), 0
+    digest = hashlib.sha512()
+    size = 0
     for piece in pieces:
         digest.update(piece)
         size += len(piece)

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     Work = Callable[[argparse.Namespace, Gateway, Report], None]
 
 # Between two lines of progress: on a terminal, and in a log.
-_PROGRESS_S, _LOGGED_PROGRESS_S = 0.2, 10.0
+_PROGRESS_S = 0.2
+_LOGGED_PROGRESS_S = 10.0
 _EXAMPLES = """\
   zonegw glance import --os-cloud fra --dry-run
   zonegw glance import --os-cloud fra
@@ -149,7 +150,8 @@ def _printable(text: str) -> str:
 @contextmanager
 def _progress() -> Iterator[Callable[[str], None]]:
     """Glance does not tell how many images it has, so there is no bar."""
-    console, last = progress_console(), time.monotonic()
+    console = progress_console()
+    last = time.monotonic()
     status = console.status("")
 
     def show(summary: str) -> None:

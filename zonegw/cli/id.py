@@ -43,7 +43,8 @@ def _blocks(blocks: list[dict[str, Any]]) -> PlainTable:
 
 
 def _renumbered(document: dict[str, Any]) -> PlainTable:
-    rows, count = document["renumbered"], document["renumbered_images"]
+    rows = document["renumbered"]
+    count = document["renumbered_images"]
     table = PlainTable("old number", "new number", "image", title=f"renumbered images: the last {len(rows)} of {count}")
     for row in rows:
         number = "none until it is drained" if row["number"] is None else str(row["number"])

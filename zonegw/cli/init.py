@@ -25,8 +25,10 @@ from zonegw.errors import ConfigError
 if TYPE_CHECKING:
     from zonegw.sync.invitation import GatewayInvitation
 
-IMAGES_PORT, INTERZONE_PORT = 9292, 9293
-_TOKENS, _PASSWORD = "tokens.json", "keystone-password"
+IMAGES_PORT = 9292
+INTERZONE_PORT = 9293
+_TOKENS = "tokens.json"
+_PASSWORD = "keystone-password"
 _RECORD = ".initialised"  # a hash of the token and the options, since the token ends after an hour
 _OPTIONS = (
     "address",
@@ -327,7 +329,8 @@ def _values(
     if arguments.monitoring_listen:
         values["monitoring"] = {"listen": _joined(*arguments.monitoring_listen)}
     if arguments.group_raft_listen:
-        raft, api = _joined(*arguments.group_raft_listen), _joined(*arguments.group_api_listen)
+        raft = _joined(*arguments.group_raft_listen)
+        api = _joined(*arguments.group_api_listen)
         values["group"] = {"directory": "group", "raft_listen": raft, "api_listen": api}
     if arguments.listen and is_loopback(arguments.listen[0]):
         values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]

@@ -44,7 +44,9 @@ from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError, DiskDamaged
 
-EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_USAGE = 2
 STATUS_TIMEOUT_S = 5
 _DAMAGED = (
     "Check the disk. If this gateway's store is corrupt, move it away: the gateway then begins with an empty one, and "
@@ -200,7 +202,8 @@ def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
 
 def _status_table(document: dict[str, Any]) -> PlainTable:
     table = PlainTable(title=f"gateway {document['gateway']} of zone {document['zone']}", show_header=False)
-    block, copy = document["block"], document.get("bulk_copy")
+    block = document["block"]
+    copy = document.get("bulk_copy")
     rows = {
         "state": document["state"],
         **_group_rows(document),
@@ -259,13 +262,15 @@ def _bit_rate(bytes_per_s: float) -> str:
 
 
 def _public_images(document: dict[str, Any]) -> dict[str, str]:
-    held, lacking = document.get("public_images_held"), document.get("public_images_lacking")
+    held = document.get("public_images_held")
+    lacking = document.get("public_images_lacking")
     warning = f", {lacking} can't boot during a partition" if lacking else ""
     return {} if held is None else {"public images": f"{held} held{warning}"}
 
 
 def _group_rows(document: dict[str, Any]) -> dict[str, str]:
-    group, missing = document.get("group"), document.get("copies_missing")
+    group = document.get("group")
+    missing = document.get("copies_missing")
     if group is None:
         return {}
     return {

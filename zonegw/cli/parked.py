@@ -88,9 +88,11 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
 def _table(rows: list[ParkedRow]) -> PlainTable:
     table = PlainTable("position", "image", "operation", "parked at", "depends on", "reason", title="parked writes")
     for row in rows:
-        write, reason = row["write"], f"{row['reason']['code']}: {row['reason']['message']}"
+        write = row["write"]
+        reason = f"{row['reason']['code']}: {row['reason']['message']}"
         behind = "" if row["behind"] is None else str(row["behind"])
-        operation, at = write["command"]["op"], moment(row["parked_us"])
+        operation = write["command"]["op"]
+        at = moment(row["parked_us"])
         table.add_row(str(write["position"]), write["uuid"], operation, at, behind, reason)
     return table
 

@@ -49,7 +49,8 @@ def _list(arguments: argparse.Namespace) -> int:
     table = PlainTable("position", "image", "operation", "acknowledged at", "sequence", title="pending writes")
     for write in page["pending"]:
         sequence = "" if write["sequence"] is None else str(write["sequence"])
-        operation, at = write["command"]["op"], moment(write["enqueued_us"])
+        operation = write["command"]["op"]
+        at = moment(write["enqueued_us"])
         table.add_row(str(write["position"]), write["uuid"], operation, at, sequence)
     return show(arguments, page, table)
 
@@ -68,7 +69,8 @@ def _stats(arguments: argparse.Namespace) -> int:
 
 
 def _described(stats: dict[str, Any]) -> dict[str, str]:
-    oldest, job = stats["oldest_s"], stats["retrying"]
+    oldest = stats["oldest_s"]
+    job = stats["retrying"]
     return {
         "pending writes": f"{stats['depth']} of at most {stats['depth_max']}",
         "oldest pending write": "none" if oldest is None else f"{oldest:.1f} s old",

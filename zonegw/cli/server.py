@@ -336,7 +336,8 @@ def _work(
     console = progress_console()
     columns = (what, BarColumn(), MofNCompleteColumn(), "{task.fields[failed]} failed", TimeElapsedColumn())
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, failed = bar.add_task(what, total=len(jobs), failed=0), 0
+        task = bar.add_task(what, total=len(jobs), failed=0)
+        failed = 0
         try:
             for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
                 record(outcome)
@@ -358,7 +359,8 @@ def _report(
     creations: Sequence[Creation] = (),
 ) -> int:
     """Print the `rows` as a table, and the reasons and notes of all outcomes. Returns the exit status."""
-    counts, is_dry = Counter(one.result for one in outcomes), getattr(arguments, "dry_run", False)
+    counts = Counter(one.result for one in outcomes)
+    is_dry = getattr(arguments, "dry_run", False)
     if cloud.joined:
         names = typed_values.listed(sorted(map(cloud.name_of, cloud.joined)))
         remarks = [*remarks, f"the user now has the role {arguments.role} in {names}"]
@@ -374,7 +376,8 @@ def _report(
         "new ID": lambda one: one.new_server,
     }
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
-    table, floating = PlainTable(*columns), PlainTable("name", "project", "old floating IP", "new floating IP")
+    table = PlainTable(*columns)
+    floating = PlainTable("name", "project", "old floating IP", "new floating IP")
     lines = [": ".join(filter(None, (row.result, row.project, row.resource, row.reason))) for row in creations]
     for one in sorted(rows, key=lambda one: (one.project, one.name)):
         table.add_row(*(cell(one) or "" for cell in columns.values()))

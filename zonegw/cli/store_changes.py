@@ -85,7 +85,8 @@ def problems(config: Config, file: Path) -> list[str]:
 
 def _directory_problem(change: _Change, there: _Found) -> str | None:
     """A wrong directory never gets uploads (`mounts`), so these problems can't come from undoing a mistake."""
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     if new is None or new[0] != DIRECTORY:
         return None
     if old and old[0] == DIRECTORY and (left := sum(_has_file(old, key) for key in there.missing)):
@@ -151,7 +152,8 @@ def _read(config: Config, installed: Config | None) -> tuple[History, list[_Chan
     if data_dir is None:
         return History(), []
     with local_store.reading(data_dir / "store") as own:
-        history, new = addresses.history(own), addresses.configured(config)
+        history = addresses.history(own)
+        new = addresses.configured(config)
         old = history.last or (addresses.configured(installed) if installed else {})
         if old == new:
             return history, []
@@ -179,7 +181,8 @@ def _keys_by_store(rows: Txn, config: Config) -> dict[str, set[str]]:
 
 def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
     """The images that may have data in this zone, with deleted ones whose data are retained."""
-    catalogue, mention = Catalogue(), pack("zone") + pack(zone)
+    catalogue = Catalogue()
+    mention = pack("zone") + pack(zone)
     for table in ("catalogue", "overlay"):
         for key, row in rows.scan(table):
             if mention in row and (image := catalogue.get(rows, uuid_text(key))):

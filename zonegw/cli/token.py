@@ -9,7 +9,8 @@ from zonegw.cli.connection import Commands, add_noun, add_verb, configured, mome
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
-_DAY_S, _DAYS_MAX = 86_400, 36_500
+_DAY_S = 86_400
+_DAYS_MAX = 36_500
 _EXAMPLES = """\
   zonegw token create --config zonegw.toml --user alice --project demo --role member
   zonegw token create --config zonegw.toml --user backup --project demo --name nightly --days 365

@@ -25,7 +25,8 @@ def add(verbs: Commands) -> None:
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    intact, damaged = 0, []
+    intact = 0
+    damaged = []
     for document in _chosen(arguments):
         for copy in document["copies"]:
             try:

@@ -71,7 +71,8 @@ def _policy(value: Any, _key: str, base: Path) -> Policy:
     if not isinstance(value, Mapping):
         raise ValueError
     rules = dict(value)
-    file, listed = rules.pop("file", None), rules.pop("dirs", None)
+    file = rules.pop("file", None)
+    listed = rules.pop("dirs", None)
     try:
         file = None if file is None else path_of(str(file), "policy.file", base)
         if not isinstance(listed, list | None):
@@ -154,7 +155,8 @@ class Auth:
 
     def _id(self, line: str, typed: str) -> str:
         """The ID that is meant."""
-        key, meant = f"auth.projects.{printable(line)}", keystone_form(typed)
+        key = f"auth.projects.{printable(line)}"
+        meant = keystone_form(typed)
         if meant is None:
             warn(f"{key}: {typed!r} is not an ID as Keystone makes them; {_FIND_ID}")
         elif "-" in typed:  # it may be a real ID, and a change of owners can't be undone
@@ -286,7 +288,8 @@ class Config:
         return "https" if self.tls_cert else "http"
 
     def __post_init__(self) -> None:
-        auth, tenants = self.auth, frozenset(self.tenants)
+        auth = self.auth
+        tenants = frozenset(self.tenants)
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
         own_stores = self.own_stores
         for project in (keystone_form(typed) or typed for typed in self.quotas.projects):
@@ -342,7 +345,8 @@ class Config:
             ),
             (
                 not self.advertise or INTERZONE_URL.fullmatch(self.advertise) is not None,
-                f'interzone.advertise must be "https://HOST:PORT", not {self.advertise!r}: other zones use no other URL',
+                f'interzone.advertise must be "https://HOST:PORT", not {self.advertise!r}: other zones use '
+                "no other URL",
             ),
             (
                 self.interzone_listen is not None or not self.advertise,
@@ -362,7 +366,8 @@ class Config:
     @property
     def prefetch_store(self) -> str | None:
         """The store that [cache.prefetch] fills; None: the cache, from which nothing can be cloned."""
-        rules, own = self.cache.prefetch, [store for store in self.stores if store.zone is None]
+        rules = self.cache.prefetch
+        own = [store for store in self.stores if store.zone is None]
         if rules is None or rules.store is not None or not own:
             return None if rules is None else rules.store
         default = next((store for store in own if store.default), own[0])
@@ -396,7 +401,8 @@ def load_witness(path: Path) -> WitnessConfig:
 
 def load(path: Path) -> Config:
     """Read and check a configuration file; relative paths in it are relative to its directory. Raises ConfigError."""
-    raw, base = read_toml(path), base_of(path)
+    raw = read_toml(path)
+    base = base_of(path)
     with in_toml(path):
         config = parse(raw, base)
         _warn_of_unused_policy(config.policy, base)

@@ -43,7 +43,9 @@ class Renewable(ssl.SSLContext):
     def load(self, cert: Path, key: Path | None) -> None:
         """Raises ConfigError, and then keeps the earlier certificate."""
         stamps = _stamps(cert, key)
-        self._current, self._files, self._stamps = server_context(cert, key), (cert, key), stamps
+        self._current = server_context(cert, key)
+        self._files = (cert, key)
+        self._stamps = stamps
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         if (stamps := _stamps(*self._files)) != self._stamps:

@@ -98,7 +98,8 @@ class ImportRules:
                     and len(value.encode()) <= 65_535
                     and name not in _ATTRIBUTES
                     and not name.startswith("os_glance"),
-                    f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 characters, with a value "
+                    f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 "
+                    "characters, with a value "
                     "of less than 64 KiB",
                 )
                 for name, value in self.inject.items()

@@ -11,7 +11,9 @@ from raftreg.service.capacity.defaults import DiskKeys
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.service.settings import Amount, Count
 
-KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
 DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")
 
 # The registry remembers 256 results of a session. The handshake names the last acked operation, so that one must stay
@@ -19,9 +21,13 @@ DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")
 SESSION_WINDOW_MAX = 255
 # What the registry accepts of an image: characters of a name or tag; tags, properties, members and locations, each; and
 # bytes of properties and tags together.
-NAME_MAX_CHARS, ITEMS_MAX, METADATA_MAX_BYTES = 255, 128, 64 * KIB
+NAME_MAX_CHARS = 255
+ITEMS_MAX = 128
+METADATA_MAX_BYTES = 64 * KIB
 # From this feature level on it accepts more, but for locations.
-WIDE_LEVEL, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES = 4, 1024, 256 * KIB
+WIDE_LEVEL = 4
+WIDE_ITEMS_MAX = 1024
+WIDE_METADATA_MAX_BYTES = 256 * KIB
 
 
 def _at_most(most: int) -> Meta:

@@ -13,7 +13,10 @@ from raftreg.service.printing import printable
 from raftreg.service.settings import NO_KEY, Amount, Parsed
 from raftreg.service.typed_values import keystone_form, size_bytes
 
-SIZE, STAGE, COUNT, UPLOADING = "image_size_total", "image_stage_total", "image_count_total", "image_count_uploading"
+SIZE = "image_size_total"
+STAGE = "image_stage_total"
+COUNT = "image_count_total"
+UPLOADING = "image_count_uploading"
 NAMES = (SIZE, STAGE, COUNT, UPLOADING)
 UNBOUNDED = -1
 MIB = 1 << 20

@@ -33,7 +33,8 @@ class Target(NamedTuple):
 
 def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -> Target | Why:
     """Where the settings want the image's data, or why nowhere."""
-    rules, may_prefetch = config.cache.prefetch, holds_public and level >= public_images.LEVEL
+    rules = config.cache.prefetch
+    may_prefetch = holds_public and level >= public_images.LEVEL
     if not listing.is_listed(image, config.zone):
         return "not_configured"
     if rules is not None and image["visibility"] in rules.visibility:
@@ -77,7 +78,9 @@ def ranked(builds: Iterable[Build]) -> list[Build]:
     A new zone has seen no name move. So a build is also superseded if a newer one for its architecture has its name
     without the date.
     """
-    newer, generations, ranks = set[tuple[object, ...]](), Counter[tuple[object, ...]](), []
+    newer = set[tuple[object, ...]]()
+    generations = Counter[tuple[object, ...]]()
+    ranks = []
     for build in sorted(builds, key=lambda build: -build.created_at):
         undated = DATE_SUFFIX.sub("", build.name)
         is_superseded = build.is_superseded or (build.owner, build.architecture, undated) in newer

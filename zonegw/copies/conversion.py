@@ -46,8 +46,12 @@ class Conversion:
     """At the zone's leader. `progress` is that of the last conversion since it began to lead."""
 
     def __init__(self, images: Images, ingest: Ingest, arrivals: Arrivals, reader: Reader) -> None:
-        self._images, self._ingest, self._arrivals, self._reader = images, ingest, arrivals, reader
-        self._own, self._store = ingest.transfers.own, images.store
+        self._images = images
+        self._ingest = ingest
+        self._arrivals = arrivals
+        self._reader = reader
+        self._own = ingest.transfers.own
+        self._store = images.store
         self._wanted: asyncio.Queue[Progress] = asyncio.Queue()
         self.progress: Progress | None = None
 
@@ -93,7 +97,8 @@ class Conversion:
 
     async def _in_other_form(self, progress: Progress) -> AsyncGenerator[tuple[Image, Location]]:
         """The oldest first, so that each backup builds on the one before. Borrowed data stay as they are."""
-        read, rows = self._store.read, self._images.limits.list_chunk_rows
+        read = self._store.read
+        rows = self._images.limits.list_chunk_rows
         after: bytes | None = None
         while page := list(islice(listing.walk(read(), listing.EVERY, "created_at", reverse=False, after=after), rows)):
             after = page[-1][0]
@@ -109,7 +114,9 @@ class Conversion:
         return image if image and any(at["key"] == location["key"] for at in image["locations"]) else None
 
     async def _rewrite(self, image: Image, old: Location, progress: Progress) -> None:
-        images, uuid, target = self._images, image["uuid"], (self._own.zone, old["store"])
+        images = self._images
+        uuid = image["uuid"]
+        target = (self._own.zone, old["store"])
         request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=images.limits.registry_wait_max_s)
         self._check_connected()
         if (data := await self._reader.find(old)) is None:

@@ -42,7 +42,8 @@ _SWEEP_S = 60
 # Between two questions whether another gateway has finished.
 _LOOK_MAX_S = 1.0
 # An order that follows its upload at once can overtake the changefeed.
-_FEED_LOOKS, _FEED_LOOK_S = 50, 0.1
+_FEED_LOOKS = 50
+_FEED_LOOK_S = 0.1
 
 Write = Callable[[AsyncGenerator[bytes]], Awaitable[StoredLocation]]
 Assemble = Callable[[Listed], Awaitable[StoredLocation]]
@@ -71,7 +72,8 @@ class Copying:
     """The copies of one process. They last through all roles of its gateway."""
 
     def __init__(self, link: Link, journals: Journals) -> None:
-        self.link, self.journals = link, journals
+        self.link = link
+        self.journals = journals
         self.places = FairQueue(COPIES_MAX, "copies")
         self.running: dict[tuple[str, str], _Copy] = {}
         self.is_stopping = False
@@ -92,8 +94,12 @@ class Copier:
     """Works at any gateway of a group."""
 
     def __init__(self, images: Images, ingest: Ingest, reader: Reader, copying: Copying) -> None:
-        self._images, self._ingest, self._reader, self._copying = images, ingest, reader, copying
-        self._own, self._limits = ingest.transfers.own, images.limits
+        self._images = images
+        self._ingest = ingest
+        self._reader = reader
+        self._copying = copying
+        self._own = ingest.transfers.own
+        self._limits = images.limits
 
     def has_store(self, name: str | None) -> bool:
         return name is None or name in self._own.offered
@@ -114,7 +120,9 @@ class Copier:
         BadRequest for an unknown store, StorageFull, QuotaExceeded, OutcomeUnknown, and Unavailable, after which
         another call resumes.
         """
-        copying, name, image = self._copying, self._own.chosen(store).name, self._image(uuid)
+        copying = self._copying
+        name = self._own.chosen(store).name
+        image = self._image(uuid)
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
             return await self._make_permanent(uuid, name, request)
         for lost in self._reader.in_this_zone(image) if request is None else ():
@@ -210,7 +218,8 @@ class Copier:
 
     async def put_back(self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool) -> None:
         """Write lost data whole and under their key again, which needs no registry. Raises GatewayError."""
-        own, copy = self._own, _Copy(image["uuid"], lost["store"], caches=caches)
+        own = self._own
+        copy = _Copy(image["uuid"], lost["store"], caches=caches)
         verified = Expected(copy.uuid, lost["size"], lost["sha512"], None, ()).verified
 
         async def read(body: AsyncGenerator[bytes]) -> StoredLocation:
@@ -259,7 +268,8 @@ class Copier:
     ) -> AsyncIterator[tuple[StoredLocation, int | None]]:
         """The verified data from the nearest source, and the bytes that crossed the link; None if the source was in
         this zone. The journal stays until the block has succeeded. Raises _NextSource if another attempt may help."""
-        link, expected = self._copying.link, _expected(image)
+        link = self._copying.link
+        expected = _expected(image)
         sources = dict.fromkeys((*expected.copies, *copy.caches))
         far = [at for at in sources if at.zone != self._own.zone and not at.is_lost and at not in copy.skipped]
         if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
@@ -273,7 +283,8 @@ class Copier:
         if not far:
             raise DataUnavailable("no copy of the image's data can be read now")
         max_bytes = writer.CHECKPOINT_BYTES if assemble and self._own.deduplicates(copy.store) else None
-        journal, wanted = self._copying.journals.open(expected, copy.store, max_bytes), partial(self._image, copy.uuid)
+        journal = self._copying.journals.open(expected, copy.store, max_bytes)
+        wanted = partial(self._image, copy.uuid)
         pull = Pull(link, far, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
         try:
             try:
@@ -304,7 +315,9 @@ class Copier:
     async def _listed(self, copy: _Copy, image: Image, far: list[Copy], pull: Pull) -> Listed | None:
         """The image by its lists, if it need not be read: it is a backup, it replaces no lost copy, and the
         zone that has computed its sha512 says which chunks it has."""
-        own, link, sha512 = self._own, self._copying.link, _expected(image).sha512
+        own = self._own
+        link = self._copying.link
+        sha512 = _expected(image).sha512
         home = next((at for at in link.in_order(far, is_new=True)[:1] if at.zone == image["home_zone"]), None)
         if copy.reads_all or not pull.size or not own.deduplicates(copy.store) or in_store(image, own.zone, copy.store):
             return None
@@ -339,8 +352,10 @@ class Copier:
 
     async def _despite_outage(self, ask: Callable[[Step[Result]], Awaitable[Result]], step: Step[Result]) -> Result:
         """Wait for the registry as long as for the zone that has the data."""
-        limits, clock = self._limits, asyncio.get_running_loop().time
-        backoff, end = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s), clock() + limits.fetch_outage_max_s
+        limits = self._limits
+        clock = asyncio.get_running_loop().time
+        backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
+        end = clock() + limits.fetch_outage_max_s
         while clock() < end:
             with suppress(Degraded):
                 return await ask(step)

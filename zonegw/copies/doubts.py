@@ -18,7 +18,9 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 # What the registry takes.
-OWNERS_MAX, KEPT_MAX, _CHARS_MAX = 1000, 256, 255
+OWNERS_MAX = 1000
+KEPT_MAX = 256
+_CHARS_MAX = 255
 _LOOK_S = 0.5
 
 
@@ -43,7 +45,11 @@ class Doubts:
         has_compared: Callable[[int], bool],
     ) -> None:
         self._has_compared = has_compared
-        self._store, self._link, self._checks, self._owners, self._verified = store, link, checks, owners, verified
+        self._store = store
+        self._link = link
+        self._checks = checks
+        self._owners = owners
+        self._verified = verified
         # After a change of either, the registry may have been restored.
         self._epoch = self._link_changes = 0
         link.on_position(self._heard)
@@ -77,7 +83,9 @@ class Doubts:
                 await asyncio.sleep(self._store.limits.retry_delay_max_s)
 
     def _report(self) -> _Report | None:
-        stores, kept, owners = self._checks.stores, self._checks.kept, self._owners.doubted
+        stores = self._checks.stores
+        kept = self._checks.kept
+        owners = self._owners.doubted
         if stores is None or kept is None or owners is None:
             return None
         problem = next((f"data store {name} can't be read; `zonegw status` says why" for name in stores), None)

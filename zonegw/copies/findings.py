@@ -26,8 +26,12 @@ _PRUNED_AFTER_US = 30 * 86_400 * 1_000_000
 _PRUNE_EVERY_S = 86_400
 _TIME_US_MAX = 253_402_300_799 * 1_000_000  # the end of the year 9999, as in the registry
 # Rows of `meta`. The first two are followed by a server's ID.
-_ROWS, _UNSENT = b"findings.server.", b"findings.unsent."
-_COUNT, _EPOCH, _RUN, _SENT_RUN = b"findings.count", b"findings.epoch", b"findings.run", b"findings.sent_run"
+_ROWS = b"findings.server."
+_UNSENT = b"findings.unsent."
+_COUNT = b"findings.count"
+_EPOCH = b"findings.epoch"
+_RUN = b"findings.run"
+_SENT_RUN = b"findings.sent_run"
 
 RunEvent = Literal["began", "ended"]
 ServerId = Annotated[str, Meta(pattern=r"\A[ -~]+\Z", max_length=CHARS_MAX)]
@@ -67,8 +71,11 @@ class Findings:
     """Stores findings and sends each once per epoch, so that a restart doesn't undo `raftreg server forget`."""
 
     def __init__(self, db: Database, link: Uplink) -> None:
-        self._db, self._store, self._link = db, db.store, link
-        self._epoch, self._wake = 0, asyncio.Event()
+        self._db = db
+        self._store = db.store
+        self._link = link
+        self._epoch = 0
+        self._wake = asyncio.Event()
         link.on_position(self._heard)
 
     def _heard(self, position: Position, _age_s: float) -> None:
@@ -120,7 +127,8 @@ class Findings:
 
     async def _review(self, epoch: int) -> None:
         """Mark all rows as unsent if the epoch is new; else prune those of servers that are long gone."""
-        is_new, after = self._store.read().row("meta", _EPOCH) != epoch, b""
+        is_new = self._store.read().row("meta", _EPOCH) != epoch
+        after = b""
         while servers := _servers(self._store.read(), _ROWS, after):
             with self._store.transaction() as txn:
                 for server in servers:

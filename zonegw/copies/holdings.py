@@ -24,7 +24,10 @@ class HeldImages:
     """Reads the last scan of the `prefetch`. One background task, `run`."""
 
     def __init__(self, db: Database, prefetch: Prefetch, predecessors: Predecessors, link: Uplink) -> None:
-        self._db, self._prefetch, self._predecessors, self._link = db, prefetch, predecessors, link
+        self._db = db
+        self._prefetch = prefetch
+        self._predecessors = predecessors
+        self._link = link
         self._scan: object = None
         self._newest: list[Build] = []
         self._link_changes = 0
@@ -72,7 +75,8 @@ class HeldImages:
 
     def details(self) -> dict[str, Any]:
         """For operators."""
-        replaced, names = self._replaced(), Counter(build.name for build in self._base_images() if build.name)
+        replaced = self._replaced()
+        names = Counter(build.name for build in self._base_images() if build.name)
         lacking = [
             {
                 "image": build.uuid,
@@ -108,7 +112,8 @@ class HeldImages:
 
     def _holdings(self) -> Holdings:
         held = [build.number for build in self._base_images() if build.number and build.lack is None]
-        prefetches, replaced = self._predecessors.prefetches(self._db.store.committed()), self._replaced()
+        prefetches = self._predecessors.prefetches(self._db.store.committed())
+        replaced = self._replaced()
         holdings = Holdings(prefetches=prefetches, held=held, lacking={}, replaced=[])
         has_verdicts = self._link.level >= public_images.VERDICTS_LEVEL
         decisions = (rollout.decision for rollout in reversed(self._rollouts()))
@@ -127,7 +132,8 @@ class HeldImages:
     async def run(self) -> None:
         """Keep the registry's report up to date; never returns."""
         sent: object = None
-        db, link = self._db, self._link
+        db = self._db
+        link = self._link
         while True:
             await asyncio.sleep(_LOOK_S + link.slack_s)
             if not (link.up and link.level >= public_images.LEVEL and db.feed_state.is_current):

@@ -23,7 +23,8 @@ IMAGES_MAX = 1_000_000
 # A project may take four fifths of the room that others have left.
 _TIMES_THE_ROOM = 4
 # How long quotas are remembered, and projects that were refused. The replicator tries again within a minute.
-_QUOTAS_S, _REFUSED_S = 60, 150
+_QUOTAS_S = 60
+_REFUSED_S = 150
 _NAMED_MAX = 5
 # Last copies of one disk. Those of incomplete recovery points add up, so more are no longer exempt from the bound.
 _EXEMPT_MAX = 3
@@ -33,7 +34,10 @@ class KeptBounds:
     """Decides at the leader whether a rule's copy is made now."""
 
     def __init__(self, db: Database, blobs: Blobs, quotas: Quotas, registry: Uplink) -> None:
-        self._db, self._blobs, self._quotas, self._registry = db, blobs, quotas, registry
+        self._db = db
+        self._blobs = blobs
+        self._quotas = quotas
+        self._registry = registry
         self._of_registry: dict[str, int | None] = {}
         self._asked_at = 0.0
         self._refused: dict[str | None, tuple[float, str]] = {}
@@ -52,7 +56,8 @@ class KeptBounds:
 
     async def admits(self, image: Image, store: str | None) -> bool:
         """Raises RegistryAway."""
-        project, kept = image["owner"], kept_by(self._db.store.read(), image["owner"])
+        project = image["owner"]
+        kept = kept_by(self._db.store.read(), image["owner"])
         if (why := await self._exceeded(image, store, kept) if kept.images else None) is None:
             self._refused.pop(project, None)
         else:
@@ -60,13 +65,15 @@ class KeptBounds:
         return why is None
 
     async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
-        size, taken = image["size"] or 0, kept.stored_bytes
+        size = image["size"] or 0
+        taken = kept.stored_bytes
         # Or last copies would keep their own successors out.
         last = self._blobs.last_copies.copies.get(recovery_points.series(image), [])
         are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
         if are_few and size <= 2 * max(copy.size for copy in last):
             taken -= kept.last_bytes
-        what, into = f"{taken / 2**20:,.0f} MiB are kept", self._blobs.own_stores.chosen(store)
+        what = f"{taken / 2**20:,.0f} MiB are kept"
+        into = self._blobs.own_stores.chosen(store)
         coming = min(size, taken)  # a deduplicating store may need far less than the size
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} images are kept, which is the most"
@@ -80,7 +87,8 @@ class KeptBounds:
 
     async def _most_bytes(self, image: Image) -> int:
         """A project may replace all that its quota allows once a day."""
-        project, config = image["owner"], self._db.config
+        project = image["owner"]
+        config = self._db.config
         if config.deletion.kept_max_bytes or project is None:
             return config.deletion.kept_max_bytes or BYTES_MAX
         if time.monotonic() - self._asked_at > _QUOTAS_S:

@@ -31,13 +31,21 @@ class DataLifecycle:
     """Applies metadata changes to the data of this zone, to its data cache, and to what it put into other zones."""
 
     def __init__(self, db: Database, blobs: Blobs, activity: Activity, uplink: Uplink) -> None:
-        self._zone, self._activity, self._cache = db.config.zone, activity, blobs.cache
-        self._garbage, self._deletions = blobs.ledger.garbage, blobs.deletions
-        self._catalogue, self._last_copies, self._other_users = db.catalogue, blobs.last_copies, blobs.other_users
-        self._unseen, self._unregistered, self._own = blobs.unseen, blobs.ledger.unregistered, blobs.own_stores
+        self._zone = db.config.zone
+        self._activity = activity
+        self._cache = blobs.cache
+        self._garbage = blobs.ledger.garbage
+        self._deletions = blobs.deletions
+        self._catalogue = db.catalogue
+        self._last_copies = blobs.last_copies
+        self._other_users = blobs.other_users
+        self._unseen = blobs.unseen
+        self._unregistered = blobs.ledger.unregistered
+        self._own = blobs.own_stores
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs, uplink)
-        self._cached, self._predecessors = blobs.machine.cached, blobs.predecessors
+        self._cached = blobs.machine.cached
+        self._predecessors = blobs.predecessors
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
         self._deletes_keys = db.config.key_manager is not None
         self._on_replicated: list[Callable[[Image], None]] = []

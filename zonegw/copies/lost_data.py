@@ -47,7 +47,8 @@ FILES, REMOTE = "files", "remote"  # kinds of stores
 Copy = tuple[str, Location]
 """An image's UUID and a location of its data in this zone."""
 # The first images take a second or two. Millions would occupy the event loop for minutes, so they get a part of it.
-_UNPACED_IMAGES, _BUSY_PART = 100_000, 0.1
+_UNPACED_IMAGES = 100_000
+_BUSY_PART = 0.1
 
 
 class LostData:
@@ -56,8 +57,13 @@ class LostData:
     def __init__(
         self, images: Images, own: OwnStores, mounts: Mounts, copier: Copier, zones: Zones, feed: FeedState
     ) -> None:
-        self._images, self._own, self._mounts, self._copier = images, own, mounts, copier
-        self._zones, self._feed, self._limits = zones, feed, images.limits
+        self._images = images
+        self._own = own
+        self._mounts = mounts
+        self._copier = copier
+        self._zones = zones
+        self._feed = feed
+        self._limits = images.limits
         self._was_current = False
         self._checking = asyncio.Lock()  # two checks would repair the same file
         self._lost = {FILES: 0, REMOTE: 0}
@@ -111,7 +117,8 @@ class LostData:
     async def run_remote(self) -> None:
         """Ask the stores without files at start and every `lost_remote_check_s`, sooner while data are missing; never
         returns."""
-        limits, store = self._limits, self._images.store
+        limits = self._limits
+        store = self._images.store
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_remote_check_s)
         while True:
             await self._has_catalogue()
@@ -164,7 +171,8 @@ class LostData:
 
     async def _settle(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
         """Tell the registry of lost data and of those that are back, and fetch the lost ones from elsewhere."""
-        before, self._lost[kind] = self._lost[kind], len(lost)
+        before = self._lost[kind]
+        self._lost[kind] = len(lost)
         if lost and len(lost) != before:
             first = ", ".join(uuid for uuid, _ in lost[:5])
             logger.error("the data of %d images are missing in this zone, among them %s", len(lost), first)
@@ -178,7 +186,8 @@ class LostData:
 
     def _is_owed(self, uuid: str, lost: Location) -> bool:
         """Whether the replicator makes the copy. It brings an original only into the store that has lost it."""
-        image, own = self._images.catalogue.registered(self._images.store.read(), uuid), self._own
+        image = self._images.catalogue.registered(self._images.store.read(), uuid)
+        own = self._own
         if image is None or not replicas.owed(image, own.zone):
             return False
         return own.zone in replicas.of(image) or own.has(lost["store"])
@@ -195,7 +204,8 @@ class LostData:
 
     def _is_spare(self, uuid: str) -> bool:
         """Whether this zone's data are a rule's copy, or a replicated original that another zone can bring back."""
-        image, zone = self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone
+        image = self._images.catalogue.registered(self._images.store.read(), uuid)
+        zone = self._own.zone
         if image is None or not (zones := replicas.of(image)):
             return False
         return zone in zones or any(at["zone"] != zone and at["status"] == "active" for at in image["locations"])
@@ -213,16 +223,20 @@ class LostData:
 
     async def _compare(self) -> tuple[list[Copy], list[Copy]]:
         """Copies that are missing, and those that are here but count as missing."""
-        own, remote = self._own, {store.name for store in self._own.remote()}
+        own = self._own
+        remote = {store.name for store in self._own.remote()}
         lost: list[Copy] = []
         found: list[Copy] = []
         after: bytes | None = None
-        seen, absent = 0, set[str]()
+        seen = 0
+        absent = set[str]()
         while True:
             began = time.perf_counter()
             if not (rows := self._copies(after, lambda name: name not in remote and name not in self._silent)):
                 break
-            after, seen, busy_s = rows[-1][0], seen + self._limits.list_chunk_rows, time.perf_counter() - began
+            after = rows[-1][0]
+            seen = seen + self._limits.list_chunk_rows
+            busy_s = time.perf_counter() - began
             copies = [(uuid, at) for _, uuid, locations in rows for at in locations]
             lost += [copy for copy in copies if not own.has(copy[1]["store"])]
             for store in own.files():
@@ -290,8 +304,10 @@ class LostData:
     def _copies(self, after: bytes | None, chosen: Callable[[str], bool]) -> list[tuple[bytes, str, list[Location]]]:
         """Of the next images, the last one and those with data in this zone: key, UUID, locations in `chosen` stores.
         In a large cloud most images are elsewhere, so rows are read in their order and searched without decoding."""
-        read, catalogue = self._images.store.read(), self._images.catalogue
-        start, zone = b"" if after is None else after + b"\x00", pack("zone") + pack(self._own.zone)
+        read = self._images.store.read()
+        catalogue = self._images.catalogue
+        start = b"" if after is None else after + b"\x00"
+        zone = pack("zone") + pack(self._own.zone)
         stored = merge(read.scan("catalogue", start), read.scan("overlay", start))
         found = list(islice(stored, self._limits.list_chunk_rows))
         rows: list[tuple[bytes, str, list[Location]]] = []
@@ -351,7 +367,8 @@ class LostData:
 
     async def _fetch(self, uuid: str, location: Location) -> bool:
         """Fetch lost data from a copy, or from the cache of any zone; returns whether they are here again."""
-        read, key = self._images.store.read(), location["key"]
+        read = self._images.store.read()
+        key = location["key"]
         image = self._images.catalogue.get(read, uuid)
         if image is not None and all(at["key"] != key for at in image["locations"]):
             return True  # replaced since
@@ -367,7 +384,11 @@ class LostData:
     async def _repair(self, image: Image, lost: StoredLocation) -> bool:
         """The data keep their key, except in a deduplicating store. That gets a new copy, of only the chunks that it
         lacks, and so must wait until the registry can exchange the locations: whole images might not fit."""
-        images, own, uuid, store, key = self._images, self._own, image["uuid"], lost["store"], lost["key"]
+        images = self._images
+        own = self._own
+        uuid = image["uuid"]
+        store = lost["store"]
+        key = lost["key"]
         if not own.has(store) and own.zone not in replicas.of(image):  # a rule's copy goes where the rule says
             await self._copier.bring(uuid)
             return True

@@ -28,18 +28,19 @@ class Pins:
     """A part of `Prefetch`."""
 
     def __init__(self, db: Database, blobs: Blobs) -> None:
-        self._store, self._catalogue, self._limits, self._zone = (
-            db.store,
-            db.catalogue,
-            db.config.limits,
-            db.config.zone,
-        )
-        self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._zone = db.config.zone
+        self._cache = blobs.cache
+        self._cached = blobs.machine.cached
+        self._predecessors = blobs.predecessors
         self._stored_at: dict[str, float | None] = {}
 
     def is_due(self, image: Image) -> bool:
         """Whether an operator waits for the data, or pinned ones are to be fetched or rescued."""
-        known, zones = self._cached.get(image["uuid"]), [at["zone"] for at in image["locations"]]
+        known = self._cached.get(image["uuid"])
+        zones = [at["zone"] for at in image["locations"]]
         if known is None or known.asked or self._is_orphaned(known):
             return known is not None
         is_far = bool(zones) and self._zone not in zones and image["status"] == "active"
@@ -56,7 +57,8 @@ class Pins:
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
         for known in self._cached.all():
             with skipped(f"cached image {known.uuid}"):
-                read, uuid = self._store.read(), known.uuid
+                read = self._store.read()
+                uuid = known.uuid
                 if former_names.retained(read, uuid):
                     continue
                 if self._catalogue.registered(read, uuid) is None and self._catalogue.is_used(read, uuid):
@@ -86,7 +88,8 @@ class Pins:
 
     def _hand_over(self, known: CachedImage, *, is_stored: bool) -> None:
         """Drop pinned data soon after they have become a copy. Data that came after the copy may be its repair."""
-        loop, uuid = asyncio.get_running_loop(), known.uuid
+        loop = asyncio.get_running_loop()
+        uuid = known.uuid
         if known.pinned and not is_stored:
             self._stored_at[uuid] = None
         elif (stored_at := self._stored_at.get(uuid)) is not None and loop.time() >= stored_at + _OVERLAP_S:

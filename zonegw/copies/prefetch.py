@@ -37,7 +37,8 @@ logger = logging.getLogger(__name__)
 SCOPES = {"public": listing.PUBLIC, "community": listing.COMMUNITY}
 _RETRY_MAX_S = 60.0
 # Scans take at most this part of the time.
-_SCAN_SHARE, _PAUSE_MIN_S = 0.05, 0.05
+_SCAN_SHARE = 0.05
+_PAUSE_MIN_S = 0.05
 
 
 class Seeded(Step[None]):
@@ -60,11 +61,20 @@ class Prefetch:
     """`builds` are those of the last scan, by UUID and in the order of fetching; None before the first one."""
 
     def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
-        self._config, self._store, self._catalogue, self._limits = db.config, db.store, db.catalogue, db.config.limits
-        self._cache, self._cached, self._predecessors = blobs.cache, blobs.machine.cached, blobs.predecessors
-        self._zone, self._link, self._settings = db.config.zone, link, (0, False)
-        self._pins, self.spare = Pins(db, blobs), SpareCopies(db, blobs, link)
-        self._scan_due, self._wake = blobs.cache.scan_due, asyncio.Event()
+        self._config = db.config
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._cache = blobs.cache
+        self._cached = blobs.machine.cached
+        self._predecessors = blobs.predecessors
+        self._zone = db.config.zone
+        self._link = link
+        self._settings = (0, False)
+        self._pins = Pins(db, blobs)
+        self.spare = SpareCopies(db, blobs, link)
+        self._scan_due = blobs.cache.scan_due
+        self._wake = asyncio.Event()
         self._attempts: dict[str, _Attempt] = {}
         self._running: set[str] = set()
         self._seeded: set[str] = set()
@@ -154,7 +164,8 @@ class Prefetch:
 
     def _due_target(self, image: Image) -> Target | None:
         """The image's target, if this gateway has yet to bring the data there."""
-        target, places = self.target(image), {(at["zone"], at["store"]) for at in image["locations"]}
+        target = self.target(image)
+        places = {(at["zone"], at["store"]) for at in image["locations"]}
         zones = {zone for zone, _ in places}
         if not isinstance(target, Target) or image["status"] != "active" or not zones - {self._zone}:
             return None
@@ -163,13 +174,15 @@ class Prefetch:
         if target.is_store:
             is_there = (self._zone, target.store) in places or (target.is_default and self._zone in zones)
             return None if is_there or not self._store.is_writable else target
-        known, rules = self._cached.get(image["uuid"]), self._config.cache.prefetch
+        known = self._cached.get(image["uuid"])
+        rules = self._config.cache.prefetch
         is_again = rules is not None and rules.again and not self._cache.has(image["locations"])
         return target if self._zone not in zones and (known is None or not known.prefetched or is_again) else None
 
     def _wants_copy(self, image: Image) -> bool:
         """Whether its prefetched copy is to stay."""
-        target, own = self.target(image), prefetched.in_zone(image, self._zone)
+        target = self.target(image)
+        own = prefetched.in_zone(image, self._zone)
         here = (at for at in image["locations"] if at["zone"] == self._zone and prefetched.is_permanent(image, at))
         return isinstance(target, Target) and not (own and any(at["store"] == own["store"] for at in here))
 
@@ -218,13 +231,15 @@ class Prefetch:
         superseded = [uuid for uuid, build in reversed(found.items()) if build.is_superseded and uuid not in needed]
         if superseded != self._superseded or found.keys() != (self.builds or {}).keys():
             self._retry("no_space")
-        self.builds, self._superseded = found, superseded
+        self.builds = found
+        self._superseded = superseded
         due = [*self._pins.settle(self.target, needed), *(uuid for uuid, build in found.items() if build.is_due)]
         self._attempts = {uuid: self._attempts.get(uuid) or self._first_attempt(uuid) for uuid in due}
         self.spare.note_scan(list(reversed(found)), superseded, needed.keys())
 
     def _first_attempt(self, uuid: str) -> _Attempt:
-        limits, image = self._limits, self._catalogue.get(self._store.read(), uuid)
+        limits = self._limits
+        image = self._catalogue.get(self._store.read(), uuid)
         target = self._due_target(image) if image and self._cached.get(uuid) is None else None
         delay_s = limits.prefetch_delay_s if target and target.is_default else 0
         backoff = Backoff(limits.prefetch_retry_min_s, min(_RETRY_MAX_S, limits.prefetch_scan_s))
@@ -232,7 +247,9 @@ class Prefetch:
 
     async def _builds(self) -> list[Build]:
         """Reads a bounded number of rows at a time, so that clients are served in between."""
-        rules, found, after = self._config.cache.prefetch, list[Build](), None
+        rules = self._config.cache.prefetch
+        found = list[Build]()
+        after = None
         scopes = [SCOPES[name] for name in {"public", *(rules.visibility if rules else ())}]
         reads_all = rules is not None or holds_public(self._config, self._store.read())
         while reads_all or len(found) < public_images.IMAGES_MAX:
@@ -250,7 +267,9 @@ class Prefetch:
         return found
 
     def _build(self, image: Image) -> Build:
-        read, uuid, target = self._store.read(), image["uuid"], self.target(image)
+        read = self._store.read()
+        uuid = image["uuid"]
+        target = self.target(image)
         is_due = self._due_target(image) is not None
         lack: Why | None = None
         if withdrawals.has(read, uuid):
@@ -317,7 +336,9 @@ class Prefetch:
             self._wake.set()
 
     async def _bring(self, copier: Copier, image: Image, attempt: _Attempt) -> None:
-        uuid, size, target = image["uuid"], image["size"], self._due_target(image)
+        uuid = image["uuid"]
+        size = image["size"]
+        target = self._due_target(image)
         if not self._is_wanted(image):
             return None
         if size is None:

@@ -67,14 +67,15 @@ class RemoteUploads:
     see also have the image's "number", and "gone_us", when the registry first said that it is deleted."""
 
     def __init__(self, db: Database, blobs: Blobs, registry: Uplink) -> None:
-        self._store, self._catalogue, self._quarantine, self._limits = (
-            db.store,
-            db.catalogue,
-            db.quarantine,
-            db.config.limits,
-        )
-        self._own, self._ingest, self._registry = blobs.own_stores, blobs.ingest, registry
-        self._arrivals, self._garbage = blobs.ledger.arrivals, blobs.ledger.garbage
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._quarantine = db.quarantine
+        self._limits = db.config.limits
+        self._own = blobs.own_stores
+        self._ingest = blobs.ingest
+        self._registry = registry
+        self._arrivals = blobs.ledger.arrivals
+        self._garbage = blobs.ledger.garbage
         self._keep_us = int(max(db.config.deletion.delay_h, db.config.deletion.strangers_delay_h) * _HOUR_US)
         self._withdrawn: OrderedDict[str, None] = OrderedDict()
         # By zone: bytes that have arrived of running uploads; bytes and number of data that no image owns.
@@ -110,7 +111,8 @@ class RemoteUploads:
         return placed
 
     async def _begin(self, step: BeginDeposit) -> Grant:
-        zone, target = step.zone, (self._own.zone, step.store)
+        zone = step.zone
+        target = (self._own.zone, step.store)
         self._add_up()
         if self._room(zone) <= 0 or self._uploads[zone] >= self._limits.remote_uploads_max:
             raise self._full(zone)
@@ -122,7 +124,8 @@ class RemoteUploads:
         return Grant(target, {"uuid": step.uuid}, Allowance(self._room(zone), _FULL))
 
     async def _finish(self, step: FinishDeposit) -> None:
-        key, size = step.ticket.key, step.placed["size"]
+        key = step.ticket.key
+        size = step.placed["size"]
         if self._arrivals.receipt(self._store.read(), key) is None:
             with self._store.transaction() as txn:
                 row = self._arrivals.finish(txn, step.ticket)

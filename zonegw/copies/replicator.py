@@ -79,7 +79,10 @@ class Replicator:
     """Notes the copies that are owed, and has them made by the copier that `run` gets."""
 
     def __init__(self, store: Store, catalogue: Catalogue, link: Uplink, zone: str) -> None:
-        self._store, self._catalogue, self._link, self._zone = store, catalogue, link, zone
+        self._store = store
+        self._catalogue = catalogue
+        self._link = link
+        self._zone = zone
         self._sources: dict[bytes, _Source] = {}
         self._wake = asyncio.Event()
         self._failure: tuple[bytes, str] | None = None
@@ -112,7 +115,8 @@ class Replicator:
 
     async def run(self, copier: Copier, bounds: KeptBounds) -> None:
         """Never returns."""
-        self._sources, key = {}, None
+        self._sources = {}
+        key = None
         while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
             self._note(key)
         async with asyncio.TaskGroup() as tasks:
@@ -178,7 +182,8 @@ class Replicator:
     async def _search_once(self) -> None:
         """A gateway of an earlier release, which was away when the level was raised, has taken images without noting
         their copies, and has counted those for the quotas."""
-        store, after = self._store, b""
+        store = self._store
+        after = b""
         if store.read().get("meta", _SEARCHED) is not None:
             return
         while rows := list(islice(store.read().scan("catalogue", after), store.limits.list_chunk_rows)):

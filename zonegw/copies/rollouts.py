@@ -20,21 +20,21 @@ LOOK_S = 0.5
 GAP_MAX_S = 60.0
 # For a successor to be created, after the name has become vacant.
 VACANCY_MAX_S = 3600.0
-_PROBE_S, _PROBED_MAX = 30.0, 3
+_PROBE_S = 30.0
+_PROBED_MAX = 3
 
 
 class Rollouts:
     """One background task, `run`."""
 
     def __init__(self, db: Database, blobs: Blobs, prefetch: Prefetch, link: Uplink) -> None:
-        self._store, self._feed, self._zone, self._prefetch, self._link = (
-            db.store,
-            db.feed_state,
-            db.config.zone,
-            prefetch,
-            link,
-        )
-        self._predecessors, self._client = blobs.predecessors, blobs.machine.link.client
+        self._store = db.store
+        self._feed = db.feed_state
+        self._zone = db.config.zone
+        self._prefetch = prefetch
+        self._link = link
+        self._predecessors = blobs.predecessors
+        self._client = blobs.machine.link.client
         # Since when a row has been in its present phase; by zone, the last probe and its time.
         self._since: dict[object, float] = {}
         self._probes: dict[str, tuple[bool, float]] = {}
@@ -45,7 +45,8 @@ class Rollouts:
             await asyncio.sleep(LOOK_S)
             missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
             awaited = {image["uuid"]: await self._is_awaited(image) for image in missing if image}
-            since, self._since = self._since if self._link.up and self._feed.is_current else {}, {}
+            since = self._since if self._link.up and self._feed.is_current else {}
+            self._since = {}
             for rollout in self._rollouts():
                 successor = rollout.decision.successor
                 is_awaited = awaited.get(successor["uuid"]) if successor else None
@@ -78,7 +79,8 @@ class Rollouts:
 
     def _follow(self, rollout: Rollout, former: Former, age_s: float, is_awaited: bool | None) -> None:
         """Update or remove the record of a former name, which has been in its present phase for `age_s`."""
-        row, image = former.row, former.image
+        row = former.row
+        image = former.image
         verdict, successor, _ = rollout.decision
         is_overtaken = rollout.predecessor.is_usable and rollout.predecessor.row["revision"] > row["revision"]
         if rollout.has_arrived or is_overtaken:

@@ -22,7 +22,10 @@ class Seeding:
     """Works at any gateway of a group, and during a partition."""
 
     def __init__(self, blobs: Blobs, copier: Copier) -> None:
-        self._blobs, self._cache, self._cached, self._copier = blobs, blobs.cache, blobs.machine.cached, copier
+        self._blobs = blobs
+        self._cache = blobs.cache
+        self._cached = blobs.machine.cached
+        self._copier = copier
 
     async def seed(self, uuid: str, size: int | None, body: AsyncIterator[bytes]) -> bool:
         """Pin the image with these data. Prefetch or repair move them from the cache into a store. False: a store has
@@ -33,7 +36,8 @@ class Seeding:
             raise Conflict(f"image {uuid} has no hash yet, so a file can't be verified")
         if size not in (None, image["size"]):
             raise BadRequest(f"the file has {size} bytes, but image {uuid} has {image['size']}; {_EXACT}")
-        is_stored, was_pinned = await self._is_stored(image), self._cached.is_pinned(uuid)
+        is_stored = await self._is_stored(image)
+        was_pinned = self._cached.is_pinned(uuid)
         if not is_stored or prefetched.in_zone(image, self._blobs.own_stores.zone):
             self._cache.pin(uuid, image["size"], OPERATOR)
         if is_stored:

@@ -53,8 +53,14 @@ class SpareCopies:
     """One background task, `run`."""
 
     def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
-        self._db, self._store, self._catalogue, self._limits = db, db.store, db.catalogue, db.config.limits
-        self._blobs, self._own, self._ledger, self._link = blobs, blobs.own_stores, blobs.ledger, link
+        self._db = db
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._blobs = blobs
+        self._own = blobs.own_stores
+        self._ledger = blobs.ledger
+        self._link = link
         self._wake = asyncio.Event()
         self._order: list[str] = []
         self._superseded: list[str] = []
@@ -63,18 +69,22 @@ class SpareCopies:
         self._coming: dict[str, tuple[str, int, Copier]] = {}
         self._sent: dict[str, object] = {}
         # The last write for which space was freed, and when.
-        self._giving_way, self._served = asyncio.Lock(), ("", -_FREEING_S)
+        self._giving_way = asyncio.Lock()
+        self._served = ("", -_FREEING_S)
         self._own.on_lack(self._ask_for_space)
         link.on_link_change(lambda _is_up: self._wake.set())
 
     def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
         """`order` has all builds, `superseded` some of them; both begin with the least useful."""
-        self._order, self._superseded, self._predecessors = order, superseded, predecessors
+        self._order = order
+        self._superseded = superseded
+        self._predecessors = predecessors
         self._wake.set()
 
     def _copies(self, uuids: Iterable[str] | None = None, stores: Collection[str] | None = None) -> list[_Copy]:
         """Also those of deleted images."""
-        read, found = self._store.read(), []
+        read = self._store.read()
+        found = []
         for uuid in prefetched.uuids(read) if uuids is None else uuids:
             with skipped(f"the prefetched copy of image {uuid}"):
                 if (at := prefetched.location(read, uuid)) and (stores is None or at["store"] in stores):
@@ -88,8 +98,11 @@ class SpareCopies:
     @asynccontextmanager
     async def space_for(self, image: Image, store: str | None, replaced: int, copier: Copier) -> AsyncIterator[None]:
         """Reserve space for a copy, after which a predecessor gives up `replaced` bytes. Raises StorageFull."""
-        uuid, size, name = image["uuid"], image["size"] or 0, self._own.chosen(store).name
-        has_files, (key, freed_at) = isinstance(self._own.get(name), FilesystemStore), self._served
+        uuid = image["uuid"]
+        size = image["size"] or 0
+        name = self._own.chosen(store).name
+        has_files = isinstance(self._own.get(name), FilesystemStore)
+        (key, freed_at) = self._served
         # A store without files has refused that upload, and its client may try again.
         may_return = not has_files and time.monotonic() < freed_at + self._limits.prefetch_scan_s
         if self._giving_way.locked() or (key and (may_return or arrivals.of_object(self._store.read(), key))):
@@ -183,7 +196,8 @@ class SpareCopies:
 
     def _originals(self, image: Image) -> set[str]:
         """The zones whose permanent copies make this zone's prefetched one dispensable."""
-        zone, cached = self._own.zone, self._blobs.machine.cached.get(image["uuid"])
+        zone = self._own.zone
+        cached = self._blobs.machine.cached.get(image["uuid"])
         if (cached and cached.pinned == OPERATOR) or self._catalogue.has_pending(self._store.read(), image["uuid"]):
             return set()
         if zone in (image["home_zone"], *replicas.of(image)) or unregistered.row_of(self._store.read(), image["uuid"]):
@@ -205,7 +219,8 @@ class SpareCopies:
             await self._trim(is_wanted)
 
     async def _trim(self, is_wanted: Callable[[Image], bool]) -> None:
-        copies, read = self._copies(), self._store.read()
+        copies = self._copies()
+        read = self._store.read()
         device = self._store.directory.stat().st_dev if copies else None
         beside = [store.name for store in self._own.files() if store.device == device]
         self._store.note_spare(sum(copy.stored_bytes for copy in copies if copy.location["store"] in beside))
@@ -223,7 +238,8 @@ class SpareCopies:
 
     async def _register(self, uuid: str) -> None:
         read = self._store.committed()
-        row, own = prefetched.get(read, uuid), prefetched.location(read, uuid)
+        row = prefetched.get(read, uuid)
+        own = prefetched.location(read, uuid)
         if (image := self._catalogue.registered(read, uuid)) is None and own is None:
             with self._store.transaction() as txn:
                 prefetched.forget(txn, uuid)

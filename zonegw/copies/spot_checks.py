@@ -21,10 +21,12 @@ from zonegw.database.subsystem import Database
 from zonegw.records import Image, Location, TrashRow
 
 # Requests are billed. A look takes one sample of each group and a few last copies, with up to six requests each.
-_LOOKS_PER_RETRY, _LAST_COPIES_AT_ONCE = 6, 2
+_LOOKS_PER_RETRY = 6
+_LAST_COPIES_AT_ONCE = 2
 _LOOK_MIN_S = 0.1
 # Rows of the owners among which a look finds its next samples; they take some milliseconds.
-_ROWS_AT_ONCE, _REST_S = 128, 0.01
+_ROWS_AT_ONCE = 128
+_REST_S = 0.01
 _SAMPLES_MAX = 8
 
 Key = TypeVar("Key")
@@ -40,7 +42,10 @@ class SpotChecks:
     """
 
     def __init__(self, db: Database, own: OwnStores, trash: Trash) -> None:
-        self._store, self._catalogue, self._own, self._trash = db.store, db.catalogue, own, trash
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._own = own
+        self._trash = trash
         self._samples: dict[_Group, deque[_Sample]] = defaultdict(lambda: deque(maxlen=_SAMPLES_MAX))
         self._after = b""
         self._failed: dict[_Group, tuple[_Sample, str]] = {}
@@ -121,7 +126,8 @@ class SpotChecks:
             for group in spent:
                 del self._samples[group]
             await self._collect_all()
-        failed, silent = dict[_Group, tuple[_Sample, str]](), dict[str, str]()
+        failed = dict[_Group, tuple[_Sample, str]]()
+        silent = dict[str, str]()
         for group in list(self._samples):
             self._samples[group].rotate(-1)
             if (chosen := self._chosen(group)) is None:
@@ -140,13 +146,16 @@ class SpotChecks:
 
     async def _look_at_last_copies(self) -> dict[int, str]:
         """Looks for new ones, and for a few others; for all, if one of those has changed or data were found missing."""
-        copies, silent, after = dict[int, TrashRow](), dict[str, str](), ""
+        copies = dict[int, TrashRow]()
+        silent = dict[str, str]()
+        after = ""
         while rows := list(islice(self._trash.last_copies(self._store.committed(), after), _ROWS_AT_ONCE)):
             copies |= {number: row for row in rows if (number := row["image"]["number"])}
             after = rows[-1]["image"]["uuid"]
             await asyncio.sleep(_REST_S)
         last = self._last = {number: why for number, why in self._last.items() if number in copies}
-        has_news, self._rechecks = self._rechecks != self._own.rechecks, self._own.rechecks
+        has_news = self._rechecks != self._own.rechecks
+        self._rechecks = self._own.rechecks
         for place, number in enumerate([*last, *copies.keys() - last.keys()]):
             if has_news or place < _LAST_COPIES_AT_ONCE or number not in last:
                 faults = [await self._fault(at, silent) for at in copies[number]["locations"]]

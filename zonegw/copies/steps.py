@@ -85,7 +85,9 @@ class CopySteps:
     """Takes these steps."""
 
     def __init__(self, images: Images, arrivals: Arrivals) -> None:
-        self._images, self._store, self._arrivals = images, images.store, arrivals
+        self._images = images
+        self._store = images.store
+        self._arrivals = arrivals
 
     def handlers(self) -> Handlers:
         return {BeginCopy: self._begin, FinishCopy: self._finish, MakePermanent: self._make_permanent}
@@ -129,7 +131,9 @@ class CopySteps:
         return Grant(target, dict(image))
 
     async def _finish(self, step: FinishCopy) -> None:
-        images, placed, read = self._images, step.placed, self._store.read()
+        images = self._images
+        placed = step.placed
+        read = self._store.read()
         if (position := self._arrivals.receipt(read, placed["key"])) is not None:
             return await images.settle_again(images.find(read, _GATEWAY.who, step.uuid), position, [placed["key"]])
         with self._store.transaction() as txn:

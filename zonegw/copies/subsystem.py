@@ -41,7 +41,9 @@ class Copies(Subsystem):
         copying: Copying,
         owners: CopyOwners,
     ) -> None:
-        self._db, self.prefetch, self.replicator = db, lifecycle.prefetch, lifecycle.replicator
+        self._db = db
+        self.prefetch = lifecycle.prefetch
+        self.replicator = lifecycle.replicator
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
         self.kept_bounds = KeptBounds(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
@@ -83,7 +85,8 @@ class Copies(Subsystem):
         return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
 
     def document(self) -> dict[str, Any]:
-        copied, lacking = totals(self._db.store.committed()), self.lost_data.count
+        copied = totals(self._db.store.committed())
+        lacking = self.lost_data.count
         return {
             "copied_image_bytes": copied.image_bytes,
             "copied_link_bytes": copied.link_bytes,

@@ -32,7 +32,8 @@ class Adopt(Step[Signature | None]):
 
 async def take(images: Images, step: Adopt) -> Signature | None:
     """At the leader. A repetition succeeds, also the client's: Nova destroys its snapshot after any error."""
-    request, placed = step.request, step.placed
+    request = step.request
+    placed = step.placed
     with images.store.transaction() as txn:
         image = images.writable(txn, request.who, step.uuid, "add_image_location")
         if there := [at["key"] for at in image["locations"] if _object(at) == _object(placed)]:

@@ -62,11 +62,14 @@ class Backups:
     """Use cases for administrators. `reaches(zone)` says whether a gateway of that zone answers now."""
 
     def __init__(self, images: Images, kept: trash.Trash, reaches: Callable[[str], Awaitable[bool]]) -> None:
-        self._images, self._trash, self._reaches = images, kept, reaches
+        self._images = images
+        self._trash = kept
+        self._reaches = reaches
 
     def page(self, who: Identity, zone: str | None, after: str | None) -> dict[str, Any]:
         """The backups from `zone`, by default this one, among the next images by UUID. A page can be empty."""
-        images, read = self._images, self._images.store.committed()
+        images = self._images
+        read = self._images.store.committed()
         images.policy.require(_RULE, who)
         if after is not None and not is_uuid(after):
             raise BadRequest(f"after must be the UUID of an image, not {after!r:.60}")
@@ -94,7 +97,8 @@ class Backups:
             image = _as_claimed(image)
         intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
         intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
-        outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]
+        outward = self._images.projects.outward
+        properties = self._images.readable(who, image)["properties"]
         row = row_of(image | {"locations": intact}, properties, shared)
         kept = None if trashed is None else "last" if trash.is_last(trashed) else "delay"
         return row | {"project": outward(row["project"]), "owner": outward(row["owner"]), "kept": kept}

@@ -110,7 +110,8 @@ async def noted(
     body: AsyncIterator[bytes], key: str, note: Callable[[Attempt], Awaitable[None]]
 ) -> AsyncIterator[bytes]:
     """Read the beginning of a first attempt, and `note` it, also if the body breaks. Returns the body."""
-    pieces, head = aiter(body), _Head()
+    pieces = aiter(body)
+    head = _Head()
     try:
         await head.read(pieces, HEAD_BYTES)
     finally:
@@ -125,18 +126,21 @@ async def noted(
 async def beginning_like(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """The body. Raises Conflict unless it begins as `earlier` did. It must not have those bytes a second time either:
     the rest of a file whose blocks repeat can begin like the file."""
-    pieces, head = aiter(body), _Head()
+    pieces = aiter(body)
+    head = _Head()
     await head.read(pieces, earlier.head_bytes)
     first = head.data[: earlier.head_bytes]
     if sha256(first).hexdigest() != earlier.head:
         raise MaybeARest
-    window, start = bytearray(), 1
+    window = bytearray()
+    start = 1
     async for piece in head.with_rest(pieces):
         window += piece
         if len(window) >= 4 * HEAD_BYTES:
             if window.find(first, start) >= 0:
                 raise MaybeARest
-            window, start = window[1 - len(first) :], 0
+            window = window[1 - len(first) :]
+            start = 0
         yield piece
     if window.find(first, start) >= 0:
         raise MaybeARest

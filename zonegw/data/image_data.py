@@ -38,8 +38,13 @@ class ImageData:
         self, images: Images, blobs: Blobs, stores: StoreNames, inspection: InspectionRules, certificates: Certificates
     ) -> None:
         self.certificates = certificates
-        self._images, self._stores, self._inspection = images, stores, inspection
-        self._own, self._ingest, self._reader, self._cache = blobs.own_stores, blobs.ingest, blobs.reader, blobs.cache
+        self._images = images
+        self._stores = stores
+        self._inspection = inspection
+        self._own = blobs.own_stores
+        self._ingest = blobs.ingest
+        self._reader = blobs.reader
+        self._cache = blobs.cache
         self._cephs = {store.name: store for store in self._own.remote() if isinstance(store, RbdStore)}
 
     async def upload(
@@ -55,7 +60,9 @@ class ImageData:
         async with self._ingest.arrival() as arrival:
             wait_s = self._images.limits.upload_wait_max_s
             grant = await arrival.begin(BeginUpload(arrival.ticket, upload, wait_s, self.certificates.is_enabled))
-            image, earlier, key = grant.image, grant.earlier, arrival.ticket.key
+            image = grant.image
+            earlier = grant.earlier
+            key = arrival.ticket.key
             on_admitted()
             # Before the upload takes a place, so that a slow Barbican holds up no unsigned upload.
             verifier = await self._verifier(upload.uuid, grant.signature, tokens) if grant.signature else None
@@ -110,7 +117,8 @@ class ImageData:
         """Make the image active with an object that is in a store of this zone already. The caller must be entitled to
         the object. Unless it is borrowed, it is deleted with the image, so it must have the image's UUID as its name.
         `sha512` is what the client announced; `within_write`: as part of a write at the leader."""
-        key, chosen = keys.adopted(name, is_borrowed=is_borrowed), self._own.chosen(store)
+        key = keys.adopted(name, is_borrowed=is_borrowed)
+        chosen = self._own.chosen(store)
         if not is_borrowed and name != uuid:
             raise BadRequest(f"the data of image {uuid} must have that UUID as their name, not {name}")
         if not self._own.is_shared(store) or (size := await chosen.size(name)) is None:
@@ -200,7 +208,8 @@ class ImageData:
     async def remove_copy(self, request: Request, uuid: str, store: str, *, by_operator: bool = False) -> None:
         """Remove the image's data from one of its stores. They are deleted after the registry has removed the location.
         Raises Forbidden for the last copy, and for one that a rule protects, unless this zone's operator asks."""
-        images, store = self._images, self._stores.without_alias(store)
+        images = self._images
+        store = self._stores.without_alias(store)
 
         def writable(txn: Txn) -> Image:
             found = images.find(txn, request.who, uuid)
@@ -257,7 +266,8 @@ class ImageData:
     async def at(self, who: Identity, url: str) -> Data:
         """The data at one of the URLs of `by_reference`, in this zone. Raises Forbidden for clients that
         may not see such URLs, and BadRequest if no image that `who` sees has its data there."""
-        key, read = url.rpartition("/")[2], self._images.store.read()
+        key = url.rpartition("/")[2]
+        read = self._images.store.read()
         uuid = owners.owner(read, key) if is_key(key) else None
         if uuid is not None:
             with suppress(NotFound):

@@ -129,7 +129,8 @@ class Inspection:
 
     def __init__(self, rules: InspectionRules, image: Mapping[str, Any], *, is_volume: bool = False) -> None:
         self.formats = image["disk_format"], image["container_format"]
-        self._format, self._bare = str(image["disk_format"]), image["container_format"] == "bare"
+        self._format = str(image["disk_format"])
+        self._bare = image["container_format"] == "bare"
         self._strict = self._bare and not rules.allow_mismatch and self._format not in ANY_DATA
         self._strict &= image["disk_format"] in (None, *DISK_FORMATS, *ALL_FORMATS)  # not a format of the site's own
         self._is_volume = is_volume
@@ -160,7 +161,8 @@ class Inspection:
 
     async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """The body. Raises BadRequest as soon as the data are known to be unacceptable."""
-        run, pieces = asyncio.get_running_loop().run_in_executor, aiter(body)
+        run = asyncio.get_running_loop().run_in_executor
+        pieces = aiter(body)
         try:
             piece = await self._head(pieces) if self._open else b""
             if piece:

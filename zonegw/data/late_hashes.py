@@ -25,7 +25,8 @@ logger = logging.getLogger(__name__)
 
 LEVEL = 4
 _LOOK_S = 0.25
-_RETRY_MIN_S, _RETRY_MAX_S = 2.0, 600.0
+_RETRY_MIN_S = 2.0
+_RETRY_MAX_S = 600.0
 # A search finds data whose hashes the registry has refused, and damaged ones, which an operator may have restored.
 _SEARCH_S = 86_400.0
 _SEARCH_ROWS = 256
@@ -36,7 +37,10 @@ class LateHashes:
     """`adopted` gets the keys of newly adopted data."""
 
     def __init__(self, images: Images, own: OwnStores, findings: Findings, adopted: set[str]) -> None:
-        self._images, self._store, self._own, self._findings = images, images.store, own, findings
+        self._images = images
+        self._store = images.store
+        self._own = own
+        self._findings = findings
         self._adopted = adopted
         # Nova's snapshots don't wait for the terabytes of a takeover, which are read at the scrub's rate.
         self._fresh: set[str] = set()
@@ -52,11 +56,13 @@ class LateHashes:
 
     async def _search(self) -> None:
         while True:
-            after, rows = "", 0
+            after = ""
+            rows = 0
             while (key := owners.next_key(self._store.committed(), after)) is not None:
                 if keys.is_adopted(key):
                     self._adopted.add(key)
-                after, rows = key, rows + 1
+                after = key
+                rows = rows + 1
                 if rows % _SEARCH_ROWS == 0:
                     await asyncio.sleep(0)
             await asyncio.sleep(_SEARCH_S)
@@ -74,7 +80,8 @@ class LateHashes:
                 logger.warning("adopted data get their hashes at feature level %d: run `raftreg level raise`", LEVEL)
 
     async def _work(self, waiting: set[str]) -> None:
-        clock, backoff = asyncio.get_running_loop().time, Backoff(_RETRY_MIN_S, _RETRY_MAX_S)
+        clock = asyncio.get_running_loop().time
+        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S)
         failed: set[str] = set()
         retry_at = 0.0
         while True:
@@ -117,7 +124,8 @@ class LateHashes:
 
     async def _measure(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
         """Hashes by algorithm. None if the image is deleted meanwhile: a reader would delay the removal of its data."""
-        key, known = location["key"], hashes.strongest(image)
+        key = location["key"]
+        known = hashes.strongest(image)
         data = await self._own.find_here(location["store"], key, location["size"])
         if data is None:
             raise DataUnavailable(f"store {location['store']} lacks the data of image {image['uuid']}")

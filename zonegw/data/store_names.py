@@ -87,7 +87,8 @@ class StoreNames:
 
     def _other(self, name: str) -> Target | None:
         """Zone names may contain dots: the longest match wins."""
-        zones, zone = self._zones(), name[:_ZONE_CHARS_BOUND]
+        zones = self._zones()
+        zone = name[:_ZONE_CHARS_BOUND]
         while zone:
             place = bisect_left(zones, zone)
             if zone != self._own.zone and zones[place : place + 1] == [zone]:

@@ -20,7 +20,10 @@ class DataUseCases(Subsystem):
     def __init__(
         self, db: Database, blobs: Blobs, images: Images, zones: Zones, adopted: set[str], certificates: Certificates
     ) -> None:
-        config, own, ledger, self._db = db.config, blobs.own_stores, blobs.ledger, db
+        config = db.config
+        own = blobs.own_stores
+        ledger = blobs.ledger
+        self._db = db
         self.stores = StoreNames(own, zones.with_endpoints, blobs.machine.link.client, config.limits)
         self.image_data = ImageData(images, blobs, self.stores, config.inspection, certificates)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)

@@ -106,8 +106,13 @@ class UploadSteps:
     def __init__(
         self, images: Images, ledger: Ledger, leases: Leases, stores: StoreNames, inspection: InspectionRules
     ) -> None:
-        self._store, self._images, self._quotas = images.store, images, images.quotas
-        self._arrivals, self._staged, self._leases, self._stores = ledger.arrivals, ledger.staged, leases, stores
+        self._store = images.store
+        self._images = images
+        self._quotas = images.quotas
+        self._arrivals = ledger.arrivals
+        self._staged = ledger.staged
+        self._leases = leases
+        self._stores = stores
         self._checks_raw = "raw" not in inspection.off
 
     def handlers(self) -> Handlers:
@@ -159,7 +164,8 @@ class UploadSteps:
 
     def _uploadable(self, txn: Txn, upload: Upload) -> Image:
         """The image with the attributes that it will have."""
-        images, who = self._images, upload.request.who
+        images = self._images
+        who = upload.request.who
         if upload.new is not None:
             checked = images.check_create(who, upload.new.attributes, upload.new.properties, [])
             image = cast("Image", {**checked, "uuid": upload.uuid, "status": "queued", "members": {}})
@@ -177,7 +183,9 @@ class UploadSteps:
         return image
 
     def _allowance(self, txn: Txn, upload: Upload, owner: str | None) -> Allowance | None:
-        quotas, limits, size = self._quotas, self._images.limits, upload.size or 0
+        quotas = self._quotas
+        limits = self._images.limits
+        size = upload.size or 0
         (quotas.check_stage if upload.is_staged else quotas.check_size)(txn, owner, size)
         if upload.is_staged and not quotas.has_staging_share(txn, owner, limits.staged_images_max):
             raise Unavailable("too many images wait for their import (limits.staged_images_max)")
@@ -186,7 +194,9 @@ class UploadSteps:
         return quotas.allowance(txn, owner, STAGE if upload.is_staged else SIZE)
 
     async def _finish(self, step: FinishUpload) -> dict[str, Any] | None:
-        images, upload, read = self._images, step.upload, self._store.read()
+        images = self._images
+        upload = step.upload
+        read = self._store.read()
         if (position := self._arrivals.receipt(read, step.ticket.key)) is None:
             image, position = self._give_or_discard(step)
             if position:
@@ -216,7 +226,9 @@ class UploadSteps:
 
     def _recipient(self, txn: Txn, step: FinishUpload) -> Image:
         """The image, created or changed as the client has asked."""
-        images, upload, request = self._images, step.upload, step.upload.request
+        images = self._images
+        upload = step.upload
+        request = step.upload.request
         if (new := upload.new) is not None:
             checked = images.check_create(request.who, new.attributes, new.properties, [])
             return images.append_create(txn, request, upload.uuid, checked, new.properties, [], numbered=True)
@@ -229,7 +241,8 @@ class UploadSteps:
         return image
 
     def _check_complete(self, txn: Txn, image: Image, step: FinishUpload) -> None:
-        upload, size = step.upload, step.placed["size"] or 0
+        upload = step.upload
+        size = step.placed["size"] or 0
         completeness.check_stated_size(image, size)
         if completeness.is_wrongly_empty(image, size):
             is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
@@ -273,7 +286,8 @@ def _signature(image: Image, upload: Upload) -> Signature | None:
 
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
     """Returns the failed attempt whose rest this one may be. What later ones must show only gets stricter."""
-    uuid, size = step.upload.uuid, step.upload.size
+    uuid = step.upload.uuid
+    size = step.upload.size
     if (earlier := attempts.get(txn, uuid)) is None and step.upload.is_repeated and size != 0:
         attempts.note(txn, uuid, earlier := Attempt(""))
     if earlier is None or earlier.key == step.ticket.key:

@@ -19,7 +19,8 @@ class Ballast:
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / "ballast"
-        self._directory, self._size = directory, size_bytes
+        self._directory = directory
+        self._size = size_bytes
         self._held = self._path.exists()
         self.adjust()
 

@@ -189,7 +189,8 @@ class Catalogue:
 
     def has_namesake(self, txn: Txn, uuid: str) -> bool:
         """Whether the registry has another image than the one that this zone has created with the UUID."""
-        create, registered = self.pending_create(txn, uuid), self.registered(txn, uuid)
+        create = self.pending_create(txn, uuid)
+        registered = self.registered(txn, uuid)
         return create is not None and registered is not None and not overlay.same_create(create["image"], registered)
 
     def has_pending(self, txn: Txn, uuid: str) -> bool:
@@ -224,7 +225,8 @@ class Catalogue:
     @staticmethod
     def retained(txn: Txn, uuid: str) -> list[Location]:
         """The image's data in the trash, and its unregistered copies."""
-        trashed, unseen = txn.row("graves", key_of(uuid)), txn.row("unseen", key_of(uuid))
+        trashed = txn.row("graves", key_of(uuid))
+        unseen = txn.row("unseen", key_of(uuid))
         unregistered = unseen["image"]["locations"] if unseen and "registered" in unseen else ()
         return [*(trashed["locations"] if trashed else ()), *unregistered]
 
@@ -251,7 +253,8 @@ class Catalogue:
 
     def add_create(self, txn: Txn, patch: CreatePatch) -> Image:
         """`add_patch` for the pending create of an image whose UUID is not used."""
-        row, image = overlay.empty(), patch["image"]
+        row = overlay.empty()
+        image = patch["image"]
         row["patches"].append(patch)
         txn.put_row("overlay", key_of(image["uuid"]), row)
         self._index(txn, None, image)
@@ -292,7 +295,8 @@ class Catalogue:
 
     def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
         """Remove the patches of writes that are neither pending nor parked any more. The positions rise."""
-        key, before = key_of(uuid), self.get(txn, uuid)
+        key = key_of(uuid)
+        before = self.get(txn, uuid)
         if (row := txn.row("overlay", key)) is not None:
             self._remove(txn, key, row, positions)
             self._save(txn, key, row, before)
@@ -305,7 +309,8 @@ class Catalogue:
 
     def withdraw(self, txn: Txn, uuid: str) -> None:
         """Remove an image that the registry never had."""
-        key, before = key_of(uuid), self.get(txn, uuid)
+        key = key_of(uuid)
+        before = self.get(txn, uuid)
         for position, _ in list(txn.scan("folded", key, key + u64(2**64 - 1))):
             txn.delete("folded", position)
         txn.delete("overlay", key)
@@ -404,7 +409,8 @@ class Catalogue:
         decided on them (`drop_outside`); the result is then empty.
         """
         key = key_of(uuid)
-        before, known = self.get(txn, uuid), self._registered(txn, key)
+        before = self.get(txn, uuid)
+        known = self._registered(txn, key)
         row = txn.row("overlay", key) or overlay.empty()
         txn.delete("catalogue", key)
         stays = overlay.is_pending(row) or row["acked"] > revision
@@ -451,7 +457,8 @@ class Catalogue:
 
     def replace(self, txn: Txn, uuid: str, image: Image | None) -> None:
         """Store this in place of the registry's version. It stays in the pass that has brought it."""
-        key, before = key_of(uuid), self.get(txn, uuid)
+        key = key_of(uuid)
+        before = self.get(txn, uuid)
         if image is None:
             txn.delete("catalogue", key)
         else:
@@ -542,7 +549,8 @@ class Catalogue:
         """Drop an image that the bootstrap did not bring, and return it as it was last known. Its data stay, since a
         missing image need not be a deleted one. The result is empty if a delete of this zone was acked."""
         uuid = uuid_text(key)
-        before, known = self.get(txn, uuid), self.registered(txn, uuid)
+        before = self.get(txn, uuid)
+        known = self.registered(txn, uuid)
         if known is not None and not self.shows(known):
             self.leave_tenant_set(txn, uuid, 0)
             return [known]
@@ -590,7 +598,8 @@ class Catalogue:
 
     def _rows(self, txn: Txn, key: bytes) -> tuple[Image | None, OverlayRow, Image | None]:
         """The catalogue's image, the overlay's row, and the image that readers see."""
-        known, row = self._registered(txn, key), txn.row("overlay", key)
+        known = self._registered(txn, key)
+        row = txn.row("overlay", key)
         return known, row or overlay.empty(), overlay.effective(known, row)
 
     def _save(
@@ -623,10 +632,12 @@ class Catalogue:
     def _index_number(txn: Txn, before: Image | None, after: Image | None) -> None:
         # Two images can have one number for a while, since a copy of this gateway's database may have used it too. The
         # number leads to the registered one, whose version is above 0.
-        was, number = None if before is None else before["number"], None if after is None else after["number"]
+        was = None if before is None else before["number"]
+        number = None if after is None else after["number"]
         if before and was is not None and was != number and txn.get("numbers", u64(was)) == key_of(before["uuid"]):
             txn.delete("numbers", u64(was))
         if after and number is not None:
-            holder, key = txn.get("numbers", u64(number)), key_of(after["uuid"])
+            holder = txn.get("numbers", u64(number))
+            key = key_of(after["uuid"])
             if holder is None or (after["version"] and holder != key):
                 txn.put("numbers", u64(number), key)

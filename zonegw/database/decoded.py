@@ -32,7 +32,8 @@ class DecodedImages:
     """Images by their keys; the oldest are dropped. All readers share them, so none may change one."""
 
     def __init__(self, rows_max_bytes: int = ROWS_MAX_BYTES) -> None:
-        self._rows_max_bytes, self._rows_bytes = rows_max_bytes, 0
+        self._rows_max_bytes = rows_max_bytes
+        self._rows_bytes = 0
         self._images: OrderedDict[bytes, _Kept] = OrderedDict()
 
     def get(self, key: bytes, rows: Rows) -> Image | None:

@@ -42,7 +42,8 @@ def fold(patches: list[Patch]) -> list[int]:
 
 def _last_foldable(patches: list[Patch]) -> tuple[int, UpdatePatch, UpdatePatch] | None:
     for at in range(len(patches) - 2, -1, -1):
-        older, newer = patches[at], patches[at + 1]
+        older = patches[at]
+        newer = patches[at + 1]
         if older["kind"] == "update" and newer["kind"] == "update" and older["state"] == newer["state"] != "acked":
             return at, older, newer
     return None
@@ -52,7 +53,9 @@ def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
     """Both as one patch."""
     locations = {*newer["remove_locations"], *(location["key"] for location in newer["add_locations"])}
     kept = [location for location in older["add_locations"] if location["key"] not in locations]
-    members, before, after = _members(older, newer), _writers(older), _writers(newer)
+    members = _members(older, newer)
+    before = _writers(older)
+    after = _writers(newer)
     return {
         "position": newer["position"],
         "first": older.get("first", older["position"]),
@@ -76,7 +79,8 @@ def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
 
 
 def _members(older: UpdatePatch, newer: UpdatePatch) -> _Members:
-    given, removed = dict(older.get("set_members", {})), set(older.get("remove_members", ()))
+    given = dict(older.get("set_members", {}))
+    removed = set(older.get("remove_members", ()))
     fresh = set(older.get("fresh_members", ()))
     for project, fields in newer.get("set_members", {}).items():
         if project in removed or project in newer.get("fresh_members", ()):

@@ -14,7 +14,8 @@ from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
-_ROWS, _SUPERSEDED = b"former_name.", b"superseded."
+_ROWS = b"former_name."
+_SUPERSEDED = b"superseded."
 OPEN = ("public", "community")
 """The visibilities with which every project can download an image."""
 # Lists read all rows. More exist only for a moment, as after a mass delete.
@@ -60,7 +61,8 @@ def exist(txn: Txn) -> bool:
 
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     """Those of one image, or all."""
-    prefix, found = _ROWS + uuid.encode(), []
+    prefix = _ROWS + uuid.encode()
+    found = []
     for key, data in islice(txn.scan("meta", prefix, listing.successor(prefix)), _ROWS_MAX):
         with skipped("a former name"):
             found.append(txn.decode("meta", key, data))
@@ -110,7 +112,8 @@ def _by_name(txn: Txn, find: Find, value: bytes, most: int = _NAMESAKES_MAX) -> 
 
 def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
     """Readers see `after` in place of `before`."""
-    lost, gained = _offered_as(before, zone), _offered_as(after, zone)
+    lost = _offered_as(before, zone)
+    gained = _offered_as(after, zone)
     # No build follows under a name that a new build had before its rollout, or an old one after it.
     was_superseded = before and lost != gained and txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
     was_provisional = lost and gained and lost[1].startswith(gained[1])

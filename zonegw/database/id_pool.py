@@ -159,7 +159,8 @@ class IdPool:
         return max(1, min(self._limits.id_block_max, target - on_hand))
 
     def runway(self, txn: Txn) -> Runway:
-        numbers, rate = self.on_hand(txn), self.rate_per_s()
+        numbers = self.on_hand(txn)
+        rate = self.rate_per_s()
         return Runway(numbers, rate, numbers / rate if rate > 0 else None)
 
     def rate_per_s(self) -> float:

@@ -25,7 +25,8 @@ class Keeper:
     """Stores the level that heartbeats report."""
 
     def __init__(self, store: Store, registry: Registry) -> None:
-        self._store, self._registry = store, registry
+        self._store = store
+        self._registry = registry
         self._heard = asyncio.Event()
         registry.on_position(lambda _position, _age_s: self._heard.set())
 

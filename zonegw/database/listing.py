@@ -20,7 +20,10 @@ from zonegw.records import Image, MemberStatus
 
 SortKey = Literal["created_at", "updated_at", "name", "size", "status", "disk_format", "container_format", "id"]
 
-ALL, PUBLIC, COMMUNITY, OWNER = b"a", b"p", b"c", b"o"
+ALL = b"a"
+PUBLIC = b"p"
+COMMUNITY = b"c"
+OWNER = b"o"
 _UNLISTED = b"x"
 EVERY = [ALL, _UNLISTED + ALL]
 """The scopes of the whole catalogue. ALL has only what this zone lists."""
@@ -144,7 +147,8 @@ def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | Non
         if _in_one_key(before) == _in_one_key(after):
             return
         sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
-    old, new = keys(before, sorts, zone), keys(after, sorts, zone)
+    old = keys(before, sorts, zone)
+    new = keys(after, sorts, zone)
     if not is_listed(before, zone) and txn.get("listing", min(old)) is None:
         old = keys(before)  # as an earlier release has indexed it
     for key in old - new:
@@ -163,7 +167,8 @@ def walk(
 
 
 def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: bool) -> Iterator[bytes]:
-    start, end = prefix + value, successor(prefix + value)
+    start = prefix + value
+    end = successor(prefix + value)
     if after is not None and reverse:
         end = min(end, prefix + after)
     elif after is not None:

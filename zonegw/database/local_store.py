@@ -197,7 +197,8 @@ class LocalStore(Store):
         """The write transaction; it blocks while the thread has it. The commit is not finished here, because the caller
         may hold the `committed` view and expects no callbacks."""
         if self._txn is None and self._under_way is not None:
-            self._txn, self._used = self._under_way.next_txn.result(), None
+            self._txn = self._under_way.next_txn.result()
+            self._used = None
         return self._txn
 
     def read(self) -> Txn:
@@ -327,7 +328,8 @@ class LocalStore(Store):
     def _commit_without_blocking(self) -> None:
         if self._closed:
             return
-        loop, commit = asyncio.get_running_loop(), self._begin_commit()
+        loop = asyncio.get_running_loop()
+        commit = self._begin_commit()
 
         def ended(_: Future[Any]) -> None:
             with suppress(RuntimeError):  # the loop is closed: `close` finishes the commit
@@ -344,9 +346,12 @@ class LocalStore(Store):
         began = time.perf_counter()
         self.adjust_ballast()
         self.committed()  # a view that began later might show rows before their callbacks have run
-        txn, self._txn = self._txn, None
+        txn = self._txn
+        self._txn = None
         commit = _Commit(self._in_thread(lambda: self._write_out(txn)), began, self._waiters, self._after_commit)
-        self._under_way, self._waiters, self._after_commit = commit, [], {}
+        self._under_way = commit
+        self._waiters = []
+        self._after_commit = {}
         self._dirty = False
         self._postponed = 0
         return commit

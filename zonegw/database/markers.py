@@ -17,7 +17,10 @@ from zonegw.records import Image
 
 # Ten pages of the largest size; some MiB.
 MARKERS_MAX = 10_000
-_COUNT, _SLOT, _UUID, _NUMBER = b"marker.count", b"marker.s", b"marker.u", b"marker.n"
+_COUNT = b"marker.count"
+_SLOT = b"marker.s"
+_UUID = b"marker.u"
+_NUMBER = b"marker.n"
 _KEPT = ("uuid", "number", "owner", "visibility", *(key for key in SORT_CODES if key != "id"))
 
 Marker = Image

@@ -99,7 +99,8 @@ def apply(txn: Txn, change: MetadefChange) -> None:
     """Apply a change of the feed, unless a newer one was here when all namespaces were read."""
     with skipped("a change of metadata definitions"):
         msgspec.convert(change, _Change)
-        known, key = get(txn, change["namespace"]), change["namespace"].encode()
+        known = get(txn, change["namespace"])
+        key = change["namespace"].encode()
         if known is not None and known["revision"] > change["position"][1]:
             return
         if change["metadef"] is None:

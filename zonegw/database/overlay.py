@@ -158,7 +158,8 @@ def patched(image: Image, patch: UpdatePatch) -> Image:
 
 def _members(members: dict[str, Member], patch: UpdatePatch) -> dict[str, Member]:
     """As the registry will change them: a new member is pending; of an existing one the fields that are set change."""
-    given, time = patch.get("set_members"), patch["time"]
+    given = patch.get("set_members")
+    time = patch["time"]
     if given:
         fresh: Member = {"status": "pending", "can_share": False, "created_at": time, "updated_at": time}
         old = {project: member for project, member in members.items() if project not in patch.get("fresh_members", ())}
@@ -294,7 +295,8 @@ def written(update: UpdateImage) -> list[str]:
 def version_made_by(update: UpdateImage, registered: Image) -> int | None:
     """The version that `update` made, if the registry applied it: the last one that changed any of its attributes
     changed no others, and their values are those of the update."""
-    versions, attributes = registered["attribute_versions"], set(written(update))
+    versions = registered["attribute_versions"]
+    attributes = set(written(update))
     made = max((version for name, version in versions.items() if name in attributes), default=0)
     changed = {name for name, version in versions.items() if version == made}
     applied = patched(registered, cast("UpdatePatch", patch_of(0, 0, update)))

@@ -14,7 +14,8 @@ from typing import Any
 from zonegw.database.store import Txn
 
 # Rows of `meta`.
-_FIRST, _END = b"queue.share.", b"queue.share/"
+_FIRST = b"queue.share."
+_END = b"queue.share/"
 
 Add = Callable[[Txn, Any, int, int], None]
 

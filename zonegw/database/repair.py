@@ -16,7 +16,8 @@ from zonegw.records import Image
 
 # Rows of `meta`: the pass under way as [next entry, keys of its images], and one row for each image of a later pass.
 _PREFIX = b"repair."
-_PASS, _WAITING = _PREFIX + b"pass", _PREFIX + b"waiting."
+_PASS = _PREFIX + b"pass"
+_WAITING = _PREFIX + b"waiting."
 _PASS_IMAGES_MAX = 256
 # Takes a few milliseconds.
 STEP_ENTRIES = 4096
@@ -63,7 +64,8 @@ def step(txn: Txn, read: Read, zone: str) -> None:
         usage.count_some(txn, read)
         return
     after, keys = txn.row("meta", _PASS) or (b"", _take_waiting(txn))
-    entries, dropped = [entry for entry, _ in islice(txn.scan("listing", after), STEP_ENTRIES)], set(keys)
+    entries = [entry for entry, _ in islice(txn.scan("listing", after), STEP_ENTRIES)]
+    dropped = set(keys)
     for entry in [entry for entry in entries if entry[-16:] in dropped]:
         if (owner := listing.owner_in(entry)) is not None:
             usage.doubt_hashed(txn, owner)

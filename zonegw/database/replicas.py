@@ -78,5 +78,6 @@ def _hashed(value: Any) -> bytes:
 
 def first(txn: Txn, prefix: bytes, after: bytes | None = None) -> bytes | None:
     """The first key of the backlog with this prefix; beyond all that begin with `after`."""
-    start, end = prefix if after is None else successor(after), successor(prefix)
+    start = prefix if after is None else successor(after)
+    end = successor(prefix)
     return next((key for key, _ in txn.scan("meta", start, end)), None)

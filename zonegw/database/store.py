@@ -43,7 +43,8 @@ TABLES = (
 
 
 # At least twice as fast as those of msgpack, with the same bytes.
-_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder().decode
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
 
 
 def pack(row: Any) -> bytes:
@@ -88,7 +89,9 @@ class DamagedRow(Unavailable):
     def __init__(self, table: str, key: bytes, data: bytes) -> None:
         which = f"the row {key.decode(errors='replace')}" if table == "meta" else "a row"
         super().__init__(f"{which} of the table {table} in this gateway's store is damaged", retry_after_s=1)
-        self.table, self.key, self.data = table, key, data
+        self.table = table
+        self.key = key
+        self.data = data
 
 
 Callbacks = dict[Callable[[], None], None]
@@ -182,7 +185,8 @@ class Store(ABC):
         self._scarce_below_bytes = limits.disk_reserve_bytes + part_bytes
         self._make_room: Callable[[Path, int], None] = lambda _directory, _size: None
         self._commit_listeners: list[Callable[[float], None]] = []
-        self._is_full, self._spare_bytes = False, 0
+        self._is_full = False
+        self._spare_bytes = 0
 
     @property
     def is_writable(self) -> bool:
@@ -295,7 +299,9 @@ class Store(ABC):
         return free
 
     def _lack(self, reserve_bytes: int) -> str | None:
-        limits, used, free = self.limits, self.used_bytes(), self._free_bytes()
+        limits = self.limits
+        used = self.used_bytes()
+        free = self._free_bytes()
         scarce_above_bytes = (1 - limits.scarce_part) * limits.store_soft_limit_bytes
         self.is_scarce = used > scarce_above_bytes or free + self._spare_bytes < self._scarce_below_bytes
         self.room_bytes = max(0, min(limits.store_soft_limit_bytes - used, free - limits.disk_reserve_bytes))

@@ -18,7 +18,10 @@ MACHINE_ID = Path("/etc/machine-id")
 # Beside the identity, which earlier releases compare as a whole.
 _FILE_SYSTEM_ROW = b"identity.file_system"
 # statx(2): AT_FDCWD, the mask and offset of stx_btime, and the size of struct statx.
-_AT_FDCWD, _STATX_BTIME, _BTIME_OFFSET, _STATX_BYTES = -100, 0x800, 0x50, 256
+_AT_FDCWD = -100
+_STATX_BTIME = 0x800
+_BTIME_OFFSET = 0x50
+_STATX_BYTES = 256
 
 
 class Identity(TypedDict):
@@ -68,7 +71,8 @@ def _file_system(directory: Path) -> int | None:
 
 def unchanged(txn: Txn, directory: Path) -> bool:
     """Whether the directory has the recorded identity. The first start records it."""
-    now, file_system = current(directory), _file_system(directory)
+    now = current(directory)
+    file_system = _file_system(directory)
     recorded: Identity | None = txn.row("meta", b"identity")
     recorded_system = txn.row("meta", _FILE_SYSTEM_ROW)
     if recorded is not None and recorded != now:

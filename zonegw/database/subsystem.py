@@ -30,7 +30,10 @@ class Database(Subsystem):
         now_us: Callable[[], int],
         clock: Callable[[], float],
     ) -> None:
-        self.config, self.store, self.now_us, self.clock = config, store, now_us, clock
+        self.config = config
+        self.store = store
+        self.now_us = now_us
+        self.clock = clock
         self.quarantine = Quarantine(store, config.limits, now_us)
         self.queue = WriteQueue(config.limits, now_us=now_us, clock=clock)
         self.catalogue = Catalogue(zone=config.zone, shows=shows, now_us=now_us)
@@ -51,10 +54,13 @@ class Database(Subsystem):
         return self.at_leader({"adoption": adopt, "repair of the index": mend})
 
     def document(self) -> dict[str, Any]:
-        read, queue = self.store.committed(), self.queue
-        runway, blocks = self.ids.runway(read), list(self.ids.blocks(read))
+        read = self.store.committed()
+        queue = self.queue
+        runway = self.ids.runway(read)
+        blocks = list(self.ids.blocks(read))
         live = next((block for block in blocks if not block["sealed"]), None)
-        session, oldest_us = queue.session(read), queue.oldest_us(read)
+        session = queue.session(read)
+        oldest_us = queue.oldest_us(read)
         return {
             "learnt_projects": learnt.size(read)[0] if learnt.is_partial(read) else None,
             "catalogue_images": self.catalogue.count(read),

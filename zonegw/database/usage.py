@@ -38,14 +38,17 @@ def of(txn: Txn, project: str | None) -> Usage:
 
 def has_most(txn: Txn, project: str) -> bool:
     """Whether a project has more than half of all images, by number or by size. Reads a row for each project."""
-    own, rows = of(txn, project), [txn.decode("usage", key, data) for key, data in txn.scan("usage")]
-    images, size_bytes = sum(int(row[0]) for row in rows), sum(int(row[1]) for row in rows)
+    own = of(txn, project)
+    rows = [txn.decode("usage", key, data) for key, data in txn.scan("usage")]
+    images = sum(int(row[0]) for row in rows)
+    size_bytes = sum(int(row[1]) for row in rows)
     return 2 * own.images > images or 2 * own.size_bytes > size_bytes
 
 
 def update(txn: Txn, before: Image | None, after: Image | None) -> None:
     """Readers see `after` in place of `before`."""
-    old, new = _share(before), _share(after)
+    old = _share(before)
+    new = _share(after)
     if old != new:
         _add(txn, *old, sign=-1)
         _add(txn, *new, sign=1)
@@ -106,10 +109,12 @@ def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
     if (key := _first_doubted(txn)) is None:
         return
     last, images, size = txn.row("meta", _DOUBTED + key)
-    scopes, after = listing.of_all_zones([listing.OWNER + key]), listing.successor(listing.text_value(last))
+    scopes = listing.of_all_zones([listing.OWNER + key])
+    after = listing.successor(listing.text_value(last))
     uuids = [uuid for _, uuid in islice(listing.walk(txn, scopes, "id", reverse=False, after=after), STEP_IMAGES)]
     sizes = [_share(image)[2] for uuid in uuids if (image := read(txn, uuid)) is not None]
-    images, size_bytes = images + len(sizes), int(size) + sum(sizes)
+    images = images + len(sizes)
+    size_bytes = int(size) + sum(sizes)
     if len(uuids) == STEP_IMAGES:
         txn.put_row("meta", _DOUBTED + key, [uuids[-1], images, str(size_bytes)])
     else:

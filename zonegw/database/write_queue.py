@@ -482,7 +482,8 @@ def _put_row(
     count: queue_shares.Add = queue_shares.add,
 ) -> None:
     """Store the row of a pending or parked write, and count it for its project."""
-    key, data = u64(write.position), pack(row)
+    key = u64(write.position)
+    data = pack(row)
     old = txn.get(table, key)
     txn.put(table, key, data)
     count(txn, write.command, int(old is None and table == "queue"), len(data) - len(old or b""))

@@ -14,7 +14,9 @@ logger = logging.getLogger(__name__)
 
 # The state of a gateway whose zone is retired.
 RETIRED = "retired"
-_RETIRED, _OTHERS_RETIRED, _BEGAN_EMPTY = b"retired", b"zones.retired", b"began_empty"
+_RETIRED = b"retired"
+_OTHERS_RETIRED = b"zones.retired"
+_BEGAN_EMPTY = b"began_empty"
 
 
 class Retired(TypedDict):

@@ -107,11 +107,16 @@ class Listeners:
         return routes
 
     def interzone_routes(self, role: Role) -> Routes:
-        blobs, copies = role.blobs, role.copies
+        blobs = role.blobs
+        copies = role.copies
         return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders).routes()
 
     def operator_routes(self, role: Role, others: OtherGateways | None = None) -> Routes:
-        store, db, blobs, sync, garbage = role.store, role.db, role.blobs, role.sync, role.blobs.ledger.garbage
+        store = role.store
+        db = role.db
+        blobs = role.blobs
+        sync = role.sync
+        garbage = role.blobs.ledger.garbage
         wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
         nouns: list[Handlers] = [
             ParkedHandlers(_parked_writes(role)),
@@ -222,13 +227,11 @@ def _name_of(role: Role, uuid: str) -> str | None:
 
 
 def _glance_handlers(role: Role) -> GlanceHandlers:
-    config, store, catalogue, own, uplink = (
-        role.config,
-        role.store,
-        role.db.catalogue,
-        role.blobs.own_stores,
-        role.uplink,
-    )
+    config = role.config
+    store = role.store
+    catalogue = role.db.catalogue
+    own = role.blobs.own_stores
+    uplink = role.uplink
     zone = Zone(config, store, catalogue, own, role.blobs.ledger.garbage, uplink, role.blobs.places)
     return GlanceHandlers(
         config,

@@ -79,14 +79,17 @@ class Machine:
         name: str = "",
         ask: Ask | None = None,
     ) -> None:
-        limits, rows = config.limits, zone_rows or store.committed
-        self.store, self.ask = store, ask
+        limits = config.limits
+        rows = zone_rows or store.committed
+        self.store = store
+        self.ask = ask
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
         self.reports = Reports(config.notifications, config.projects, now_us) if config.notifications else None
         self.holder = Holder(WithRenewal(config.tls, config.data_dir)) if config.tls else None
 
-        keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
+        keystone = config.auth.keystone
+        seen = seen or SeenTokens(store, limits.tokens_max)
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
         self.authenticator = Authenticator(config.auth, self.keystone_tokens)
         self.barbican = _barbican(config, self.keystone_tokens)

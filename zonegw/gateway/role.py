@@ -61,7 +61,10 @@ class Role:
         clock: Callable[[], float] = time.monotonic,
         new_uuid: Callable[[], UUID] = uuid4,
     ) -> None:
-        self.config, self.uplink, self.machine, self.store = config, uplink, machine, store or machine.store
+        self.config = config
+        self.uplink = uplink
+        self.machine = machine
+        self.store = store or machine.store
         self.store.on_commit(machine.metrics.commits.observe)
         self.background = Background(config.limits)
         self.db = db = Database(config, self.store, uplink.shows, now_us, clock)

@@ -17,7 +17,9 @@ from zonegw.subsystem import Problems, Subsystem
 from zonegw.sync.subsystem import Sync
 
 # `catching-up` lasts from the link's return until the catalogue is current and the writes of the outage are drained.
-ONLINE, CATCHING_UP, DEGRADED = "online", "catching-up", "degraded"
+ONLINE = "online"
+CATCHING_UP = "catching-up"
+DEGRADED = "degraded"
 
 
 class Status:
@@ -26,14 +28,15 @@ class Status:
     def __init__(
         self, db: Database, sync: Sync, stores: OwnStores, background: Background, subsystems: Sequence[Subsystem]
     ) -> None:
-        self.config, self.store, self.catalogue, self.feed = db.config, db.store, db.catalogue, sync.feed
-        self._db, self._sync, self._stores, self._background, self._subsystems = (
-            db,
-            sync,
-            stores,
-            background,
-            subsystems,
-        )
+        self.config = db.config
+        self.store = db.store
+        self.catalogue = db.catalogue
+        self.feed = sync.feed
+        self._db = db
+        self._sync = sync
+        self._stores = stores
+        self._background = background
+        self._subsystems = subsystems
         self._started = time.monotonic()
         # Every answer needs these two. Each is kept with the version of the database in which it was read.
         self._retired: tuple[object, bool] = None, False
@@ -90,7 +93,9 @@ class Status:
 
     def document(self) -> dict[str, Any]:
         """The status as JSON."""
-        failures, problems, document = self._background.failures(), self.zone_problems(), dict[str, Any]()
+        failures = self._background.failures()
+        problems = self.zone_problems()
+        document = dict[str, Any]()
         for subsystem in self._subsystems:
             document |= subsystem.document()
             problems |= subsystem.problems()
@@ -115,7 +120,8 @@ class Status:
         """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
         document = document or self.document()
         position = self.catalogue.position(self.store.committed())
-        limits, files = self.config.limits, self._stores.files()
+        limits = self.config.limits
+        files = self._stores.files()
         return document | {
             "online": document["state"] == ONLINE,
             "staleness_seconds": document["staleness_s"],

@@ -99,8 +99,11 @@ class PeerHandlers:
         status: GroupStatus,
         invitation: Callable[[str, str | None], bytes],
     ) -> None:
-        self._roles, self._stores, self._limits = roles, stores, limits
-        self._status, self._invitation = status, invitation
+        self._roles = roles
+        self._stores = stores
+        self._limits = limits
+        self._status = status
+        self._invitation = invitation
         self._deleted: OrderedDict[str, None] = OrderedDict()
         self._arriving: dict[int, web.Request] = {}
 
@@ -153,7 +156,8 @@ class PeerHandlers:
         return web.Response(body=orjson.dumps(await self._store(request).containers(request.match_info["digit"])))
 
     async def read(self, request: web.Request) -> web.StreamResponse:
-        store, key = self._store(request), request.match_info["key"]
+        store = self._store(request)
+        key = request.match_info["key"]
         data = await self._stores.find_here(store.name, key)
         if data is None or not await self._roles.current.blobs.checks.admits(Copy(store.name, key), data):
             raise NotFound("there is no such copy here")
@@ -161,7 +165,9 @@ class PeerHandlers:
 
     async def write(self, request: web.Request) -> web.Response:
         """The answer has the sha512 of the data, which are synced."""
-        store, key, size = self._store(request), request.match_info["key"], request.headers.get(SIZE_HEADER)
+        store = self._store(request)
+        key = request.match_info["key"]
+        size = request.headers.get(SIZE_HEADER)
         self._arriving[id(request)] = request
         try:
             stored = await store.write(key, self._received(request), None if size is None else int(size))
@@ -188,7 +194,8 @@ class PeerHandlers:
                 transports.abort(request.transport)
 
     async def delete(self, request: web.Request) -> web.Response:
-        store, key = self._store(request), request.match_info["key"]
+        store = self._store(request)
+        key = request.match_info["key"]
         self._deleted[key] = None
         if len(self._deleted) > _DELETED_MAX:
             self._deleted.popitem(last=False)

@@ -36,7 +36,10 @@ class GroupHandlers:
     """Handlers of the operator socket. All but `list` run at the leader."""
 
     def __init__(self, replica: Replica, roles: Roles, status: GroupStatus, repair: Repair) -> None:
-        self._replica, self._roles, self._status, self._repair = replica, roles, status, repair
+        self._replica = replica
+        self._roles = roles
+        self._status = status
+        self._repair = repair
         self._invitations = Invitations()
 
     def routes(self) -> list[web.RouteDef]:
@@ -56,7 +59,8 @@ class GroupHandlers:
 
     async def add(self, request: web.Request) -> web.Response:
         """Add a learner, which votes once it has caught up. Asking again gives a new token."""
-        name, (raft, api) = request.match_info["name"], await _addresses(request)
+        name = request.match_info["name"]
+        (raft, api) = await _addresses(request)
         known = self._replica.raft.members.effect.members.get(name)
         if known is not None and known.votes:
             raise Conflict(
@@ -96,7 +100,8 @@ class GroupHandlers:
         return sealed
 
     async def move(self, request: web.Request) -> web.Response:
-        name, (raft, api) = request.match_info["name"], await _addresses(request)
+        name = request.match_info["name"]
+        (raft, api) = await _addresses(request)
         known = self._replica.raft.members.effect.members.get(name)
         if known is not None and bool(known.api) != bool(api):
             raise BadRequest(
@@ -109,7 +114,8 @@ class GroupHandlers:
         return json_response({"name": name})
 
     async def remove(self, request: web.Request) -> web.Response:
-        name, replica = request.match_info["name"], self._replica
+        name = request.match_info["name"]
+        replica = self._replica
         if replica.gateways() == [name]:
             raise Conflict(f"{name} is the only gateway; add another one first")
         is_forced = (await json_object(request)).get("force") is True
@@ -135,7 +141,8 @@ class GroupHandlers:
             )
 
     async def transfer(self, request: web.Request) -> web.Response:
-        to, before = (await json_object(request)).get("to"), self._replica.name
+        to = (await json_object(request)).get("to")
+        before = self._replica.name
         return json_response({"from": before, "to": await self._roles.hand_over(None if to is None else str(to))})
 
 

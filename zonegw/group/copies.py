@@ -45,7 +45,9 @@ class ReplicatedStores(OwnStores):
 
     def __init__(self, config: Config, rules: GroupRules, peers: Peers) -> None:
         super().__init__(config)
-        self._rules, self._limits, self._peers = rules, config.limits, peers
+        self._rules = rules
+        self._limits = config.limits
+        self._peers = peers
         self.replicated = {store.name: store for store in self.files() if not store.is_shared}
 
     @property
@@ -186,7 +188,8 @@ class ReplicatedStores(OwnStores):
         if name == self._peers.name:
             return (await self.replicated[store].write(key, body, size)).sha512
         headers = {} if size is None else {SIZE_HEADER: str(size)}
-        path, max_s = f"{COPIES_PATH}/{store}/{key}", self._limits.file_sync_max_s + self._limits.file_call_max_s
+        path = f"{COPIES_PATH}/{store}/{key}"
+        max_s = self._limits.file_sync_max_s + self._limits.file_call_max_s
         answer = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
         if answer.status == StorageFull.http_status:
             raise StorageFull("another gateway of this zone has no room for a copy", cause=f"{name}: {answer.text}")
@@ -248,7 +251,8 @@ class ReplicatedStores(OwnStores):
         """The sizes of the copies at one gateway, which may be this one. Raises DataUnavailable."""
         if gateway == self._peers.name:
             return await self.sizes_here(store, keys)
-        path, max_s = f"{COPIES_PATH}/{store}", max_s or self._limits.file_sync_max_s
+        path = f"{COPIES_PATH}/{store}"
+        max_s = max_s or self._limits.file_sync_max_s
         answer = await self._peers.ask(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
         if answer.status != 200:
             raise PeerAway(gateway, answer.text)

@@ -76,12 +76,14 @@ def _own(rules: GroupRules) -> Member:
 
 def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join) -> None:
     """The store comes last: until then, the next start asks again."""
-    name, is_single = rules.name, offline.is_single(store)
+    name = rules.name
+    is_single = offline.is_single(store)
     if isinstance(decision, Found):
         members = {one: Member(*at) for one, at in rules.members.items() if one == name or not is_single}
         identity = replace(decision.identity, peers=tuple(members))
         decision = Join(identity, Membership(offline.FOUNDED_AT, members), recovering=False)
-    identity, members = decision.identity, dict(decision.membership.members)
+    identity = decision.identity
+    members = dict(decision.membership.members)
     raft = {**rules.raft_peers, **{one: member.raft for one, member in members.items() if member.raft}}
     record = PeerRecord(
         name,

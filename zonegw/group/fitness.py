@@ -50,7 +50,11 @@ class Fitness:
     """`run` at every gateway; `routes` are for the API between them."""
 
     def __init__(self, replica: Replica, roles: Roles, peers: Peers, stores: OwnStores, limits: Limits) -> None:
-        self._replica, self._roles, self._peers, self._stores, self._limits = replica, roles, peers, stores, limits
+        self._replica = replica
+        self._roles = roles
+        self._peers = peers
+        self._stores = stores
+        self._limits = limits
         self._rests_until = float("-inf")
 
     def routes(self) -> list[web.RouteDef]:
@@ -68,7 +72,8 @@ class Fitness:
 
     async def examine(self) -> None:
         """Hand over if this gateway leads, and another one does better."""
-        role, faults = self._roles.current, set[str]()
+        role = self._roles.current
+        faults = set[str]()
         candidates = list(filter(self._replica.can_lead, self._peers.linked()))
         storage = self._replica.raft.storage_reports
         if storage.own is None:  # a full gateway would hand leadership back

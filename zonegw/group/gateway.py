@@ -54,7 +54,9 @@ class GroupGateway:
     error if the gateway was removed from its group."""
 
     def __init__(self, config: Config, rules: GroupRules) -> None:
-        self.config, self._rules, limits = config, rules, config.limits
+        self.config = config
+        self._rules = rules
+        limits = config.limits
         record = PeerDirectory(rules.directory).read()
         if record.is_witness:
             raise ConfigError(f"{record.name} was added as a witness: start it with `zonegw serve --witness`")
@@ -73,7 +75,10 @@ class GroupGateway:
                 self._assemble(store)
 
     def _assemble(self, store: LocalStore) -> None:
-        config, rules, limits, replica = self.config, self._rules, self.config.limits, self.replica
+        config = self.config
+        rules = self._rules
+        limits = self.config.limits
+        replica = self.replica
         replica.on_removed(partial(_end, self.failed))
         self.peers = Peers(replica, limits)
         self.stores = ReplicatedStores(config, rules, self.peers)
@@ -132,7 +137,9 @@ class GroupGateway:
         return self
 
     async def _start(self) -> None:
-        listeners, router, limits = self.listeners, self._router, self.config.limits
+        listeners = self.listeners
+        router = self._router
+        limits = self.config.limits
         images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
         zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
         operators = Surface(

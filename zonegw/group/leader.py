@@ -68,7 +68,8 @@ async def decide(roles: Roles, step: Step[Any]) -> Verdict:
 
 async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
     """Repeat `attempt`, which raises Unavailable or OutcomeUnknown while no leader decides, for the step's patience."""
-    end, may_be_taken = now() + step.patience(), False
+    end = now() + step.patience()
+    may_be_taken = False
     while True:
         try:
             verdict = await attempt()
@@ -93,7 +94,8 @@ class Leader:
     """The leader of the group, as any of its gateways reaches it."""
 
     def __init__(self, router: Router, roles: Roles) -> None:
-        self._router, self._roles = router, roles
+        self._router = router
+        self._roles = roles
 
     async def ask(self, step: Step[Result], /) -> Result:
         """See `zonegw.blobs.steps.Ask`."""

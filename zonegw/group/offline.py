@@ -201,7 +201,8 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
         token = Token.parse(token_text, "zonegw peer add")
         with claim_of(config.data_dir, token.join) as claim:
             invitation = token.open_as(_fetched(token, claim), Invitation)
-        record, target = invitation.record, replica_directory(config.data_dir)
+        record = invitation.record
+        target = replica_directory(config.data_dir)
         if record.is_witness != isinstance(config, WitnessConfig):
             advice = "a witness: add --witness" if record.is_witness else "a gateway: leave --witness out"
             raise ConfigError(f"{record.name} was added as {advice}")
@@ -241,7 +242,8 @@ def _fetched(token: Token, claim: str) -> bytes:
 def rejoin(config: Config | WitnessConfig) -> PeerRecord:
     """Make an empty store for a peer whose disk was lost. It votes again when the others have filled it."""
     with _stopped(config) as (store, _, directory):
-        record, target = directory.read(), replica_directory(config.data_dir)
+        record = directory.read()
+        target = replica_directory(config.data_dir)
         check_unfinished(store)
         if has_store(target):
             raise ConfigError(f"{target} has a store. If that is damaged, move it away and run this again")
@@ -277,7 +279,8 @@ def _store_of(config: Config, directory: PeerDirectory) -> Path:
 
 
 def _survivor(replica: PeerStore) -> Survivor:
-    last, name = replica.last_log_entry(), replica.identity.peer
+    last = replica.last_log_entry()
+    name = replica.identity.peer
     members = Members(replica, Journal(replica)).effect.members
     if last is None or state.applied_index(replica.view()) < FOUNDED_AT or name not in members:
         raise ConfigError(f"{name} has not received the zone's database yet: choose another gateway")

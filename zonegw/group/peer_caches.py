@@ -64,7 +64,8 @@ class PeerCaches:
     """The `Siblings` of a gateway's cache."""
 
     def __init__(self, peers: Peers, limits: Limits) -> None:
-        self._peers, self._limits = peers, limits
+        self._peers = peers
+        self._limits = limits
         self._places: dict[str, FairQueue] = defaultdict(lambda: FairQueue(FETCHES_MAX, "fetches"))
 
     async def find(self, key: str) -> Stream | None:
@@ -76,7 +77,8 @@ class PeerCaches:
         return None
 
     async def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
-        peers, failures = self._peers, 0
+        peers = self._peers
+        failures = 0
         while not progress.is_complete and failures < self._limits.fetch_attempts_max:
             gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked(), *peers.returning()])
             if gateway == peers.name:
@@ -109,7 +111,8 @@ class CacheHandlers:
     """What the other gateways can ask of this one's cache."""
 
     def __init__(self, cache: DataCache, limits: Limits) -> None:
-        self._cache, self._limits = cache, limits
+        self._cache = cache
+        self._limits = limits
 
     def routes(self) -> list[web.RouteDef]:
         return [

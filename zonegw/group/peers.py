@@ -37,7 +37,8 @@ TAKES_STEPS = "steps"
 # Among the settings of a release that refuses withdrawn images (`zonegw.database.withdrawals`).
 ENFORCES_WITHDRAWALS = "withdrawals"
 # Between two probes; shorter while a gateway has not answered one.
-_PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
+_PROBE_EVERY_S = 2.0
+_PROBE_AGAIN_S = 0.1
 # A link that breaks on a busy machine is back within this time.
 _LINK_GRACE_S = 1.0
 # A gateway that has stood still, or restarts, is back within this time.
@@ -46,9 +47,11 @@ _CONNECT_MAX_S = 2.0
 # Handshakes of one pool with one gateway at a time. Each costs both about a millisecond.
 _OPENING_MAX = 16
 # Load adds at most half a minute to a deadline.
-_RENEWALS_MAX, _RENEWAL_MAX_S = 10, 3.0
+_RENEWALS_MAX = 10
+_RENEWAL_MAX_S = 3.0
 # Of the lines and headers of requests and answers: all that a client may send, and what forwarding adds.
-FIELD_MAX_BYTES, FIELDS_MAX = 64 << 10, 256
+FIELD_MAX_BYTES = 64 << 10
+FIELDS_MAX = 256
 # The longest answer is a page of parked writes.
 _ANSWER_MAX_BYTES = 128 << 20
 
@@ -76,7 +79,10 @@ class _Watch:
     """The deadline of one wait for the gateway `name`. It is renewed a few times while the group is busy."""
 
     def __init__(self, name: str, timeout: asyncio.Timeout, replica: Replica, max_s: float) -> None:
-        self.name, self.max_s, self._timeout, self._replica = name, max_s, timeout, replica
+        self.name = name
+        self.max_s = max_s
+        self._timeout = timeout
+        self._replica = replica
         self.is_connected = self._is_over = False
         self._timer: asyncio.TimerHandle | None = None
         self.allow(max_s)
@@ -144,7 +150,8 @@ class _Sent:
     """A body on its way. Each piece must be taken within `max_s`. `problem` ended it on this side."""
 
     def __init__(self, body: AsyncIterator[bytes], max_s: float) -> None:
-        self._body, self._max_s = body, max_s
+        self._body = body
+        self._max_s = max_s
         self.has_begun = False
         self.problem: Exception | None = None
 
@@ -167,9 +174,11 @@ class Peers:
     """Gateways are named as in the group; their certificates must have these names."""
 
     def __init__(self, replica: Replica, limits: Limits) -> None:
-        self._replica, self._limits = replica, limits
+        self._replica = replica
+        self._limits = limits
         context = replica.holder.client_context(checks_name=True)
-        self._small, self._bulk = _session(_Pool(context, limits)), _session(_Pool(context, limits))
+        self._small = _session(_Pool(context, limits))
+        self._bulk = _session(_Pool(context, limits))
         self._watches: set[_Watch] = set()
         self._linked_at: dict[str, float] = {}
         # Of linked gateways: their last answer to `probe`, or why there is none.
@@ -219,7 +228,8 @@ class Peers:
 
     async def probe(self) -> None:
         """Ask each linked gateway for its settings, which shows that its API works; never returns."""
-        raft, all_at = self._replica.raft, 0.0
+        raft = self._replica.raft
+        all_at = 0.0
         while True:
             members = raft.members.effect.members
             linked = [name for name in members if members[name].api and raft.status.is_linked(name)]

@@ -9,7 +9,8 @@ from zonegw.errors import GatewaysAway
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.stores.interface import KEY_CHARS
 
-_LOOK_S, _LOOKS_MAX = 0.1, 100
+_LOOK_S = 0.1
+_LOOKS_MAX = 100
 _ANSWER_MAX_S = 30.0
 
 

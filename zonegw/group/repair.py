@@ -66,7 +66,9 @@ class Repair:
     """The task `run` of a leader."""
 
     def __init__(self, stores: ReplicatedStores, peers: Peers, rules: GroupRules) -> None:
-        self._stores, self._peers, self._rules = stores, peers, rules
+        self._stores = stores
+        self._peers = peers
+        self._rules = rules
         self._bandwidth = Bandwidth(rules.repair_bytes_per_s)
         self._comparing = asyncio.Lock()
         self._linked_at: dict[str, float] = {}
@@ -84,7 +86,8 @@ class Repair:
     @property
     def problem(self) -> str | None:
         """Why uploads are refused, or the last comparison could not be completed."""
-        connected, needed = 1 + len(self._peers.linked()), self._stores.copies_needed
+        connected = 1 + len(self._peers.linked())
+        needed = self._stores.copies_needed
         if connected < needed:
             return f"uploads are refused: they need {needed} gateways (group.copies_min), {connected} are connected"
         return self._problem and f"image data may have too few copies: {self._problem}"
@@ -94,7 +97,9 @@ class Repair:
 
     async def run(self, store: Store) -> None:
         """Never returns."""
-        self._linked_at, self._seen, self._problem = {}, None, None
+        self._linked_at = {}
+        self._seen = None
+        self._problem = None
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._look())
@@ -107,7 +112,9 @@ class Repair:
         """Make a comparison due when the gateways are others than before, or one of them has missed a copy."""
         while True:
             if self._seen != self._situation():
-                self._seen, self._due_at, self._missing = self._situation(), 0.0, None
+                self._seen = self._situation()
+                self._due_at = 0.0
+                self._missing = None
                 self._changes += 1
             away = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
             self._linked_at = {name: away.get(name, now()) for name in self._peers.others()}
@@ -138,7 +145,8 @@ class Repair:
             return await self._compare(store)
 
     async def _compare(self, store: Store) -> bool:
-        changes, problems = self._changes, list[str]()
+        changes = self._changes
+        problems = list[str]()
 
         def note(missing: int) -> None:
             if self._changes == changes:
@@ -212,7 +220,8 @@ class Repair:
         for table in ("staged", owners.TABLE):
             after = b""
             while rows := list(islice(store.committed().scan(table, after), store.limits.list_chunk_rows)):
-                after, wanted = rows[-1][0] + b"\x00", {}
+                after = rows[-1][0] + b"\x00"
+                wanted = {}
                 for key, packed in rows:
                     with skipped(f"a row of {table}"):
                         row = unpack(packed)
@@ -237,7 +246,9 @@ class Repair:
 
     async def _complete(self, store: Store, file: _File, problems: list[str]) -> bool:
         """Bring one file to its number of copies; returns whether it has them."""
-        holders, sizes, is_whole = file.holders, file.sizes, True
+        holders = file.holders
+        sizes = file.sizes
+        is_whole = True
         # Copies that were cut short are replaced in any case.
         for target in sorted(spread(file.key, [*sizes.keys() - holders]), key=lambda gateway: sizes[gateway] is None):
             if sizes[target] is None and len(holders) >= self._stores.copies:

@@ -54,13 +54,15 @@ _ERRORS: dict[int, type[errors.GatewayError]] = {
 # After a start or a pause of this peer, its links to running peers are open within this time.
 _RELINK_S = 1.0
 # Reads for which the first one waits, while more keep arriving: some milliseconds.
-_READS_TOGETHER_MAX, _GATHER_MAX_S = 64, 0.02
+_READS_TOGETHER_MAX = 64
+_GATHER_MAX_S = 0.02
 # How long reads wait for a leader that lives and is slow. Below the timeouts of balancers and clients.
 _SLOW_LEADER_MAX_S = 20.0
 # The map holds the state, the next one while a snapshot arrives, and the log. It is sparse.
 _MAP_FACTOR = 3
 # A gateway that restarts under load needs no snapshot: a minute of 300 commits per second.
-_LOG_KEEP_ENTRIES, _LOG_KEEP_BYTES = 20_000, 32 * MIB
+_LOG_KEEP_ENTRIES = 20_000
+_LOG_KEEP_BYTES = 32 * MIB
 
 
 def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
@@ -119,7 +121,8 @@ class Replica(Host):
         self._promoting: asyncio.Task[None] | None = None
         self._impatient: dict[asyncio.Future[None], None] = {}
         self._alone_since: float | None = None
-        self._declared, self._newcomers = rules.members, set[str]()
+        self._declared = rules.members
+        self._newcomers = set[str]()
 
         host, port = rules.raft_listen
         self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -261,12 +264,14 @@ class Replica(Host):
     async def _confirm(self) -> None:
         while self._readers_waiting:
             await self._gather()
-            waiters, self._readers_waiting = self._readers_waiting, []
+            waiters = self._readers_waiting
+            self._readers_waiting = []
             try:
                 await self._barrier()
             except engine_errors.RegistryError:
                 if self.leadership.lost_for_long():  # they would wait as long again
-                    waiters, self._readers_waiting = waiters + self._readers_waiting, []
+                    waiters = waiters + self._readers_waiting
+                    self._readers_waiting = []
                 for waiter in (waiter for waiter in waiters if not waiter.done()):
                     waiter.set_exception(self.no_quorum())
             for waiter in (waiter for waiter in waiters if not waiter.done()):
@@ -288,7 +293,8 @@ class Replica(Host):
 
     async def _gather(self) -> None:
         """Let requests that have arrived get this far. A read index costs the group as much as several reads."""
-        gathered, until = 0, now() + _GATHER_MAX_S
+        gathered = 0
+        until = now() + _GATHER_MAX_S
         while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX and now() < until:
             gathered = len(self._readers_waiting)
             for _ in range(2):  # a request that waits for its turn takes two iterations of the event loop
@@ -301,7 +307,8 @@ class Replica(Host):
     # Duties.
 
     def _ticked(self, _seconds: float) -> None:
-        changes, self._changes = self._changes, []
+        changes = self._changes
+        self._changes = []
         for listener in self._tick_listeners:
             listener(changes)
 
@@ -330,7 +337,8 @@ class Replica(Host):
 
     def _keep_house(self) -> None:
         super()._keep_house()
-        away, before = self._away(), self._away_before
+        away = self._away()
+        before = self._away_before
         self._away_before = away
         if away != before:
             said = f"not connected with {', '.join(away)}" if away else "connected with all voters"
@@ -363,7 +371,8 @@ class Replica(Host):
 
     def problem(self) -> str | None:
         """What is wrong with the group, as far as this peer knows."""
-        raft, away = self.raft, self._away()
+        raft = self.raft
+        away = self._away()
         found = [f"not connected with {', '.join(away)}"] if away and not self._stuck() else []
         found += self.errors()
         found += raft.storage_reports.of_others().values()

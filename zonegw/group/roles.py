@@ -41,7 +41,9 @@ class GroupRole(Role):
 
     def __init__(self, replica: Replica, *arguments: Any, leads: bool, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self.leads, self.term, self.snapshots = leads, replica.raft.term, replica.raft.snapshots.installed
+        self.leads = leads
+        self.term = replica.raft.term
+        self.snapshots = replica.raft.snapshots.installed
         self.writes: dict[asyncio.Timeout, None] = {}
 
 
@@ -68,9 +70,16 @@ class Roles:
         new_uuid: Callable[[], UUID] = uuid4,
         keeps_uploads: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._config, self._rules, self._replica, self._machine = config, rules, replica, machine
-        self._new_uplink, self._tasks, self._fail = new_uplink, tasks, fail
-        self._now_us, self._clock, self._new_uuid = now_us, clock, new_uuid
+        self._config = config
+        self._rules = rules
+        self._replica = replica
+        self._machine = machine
+        self._new_uplink = new_uplink
+        self._tasks = tasks
+        self._fail = fail
+        self._now_us = now_us
+        self._clock = clock
+        self._new_uuid = new_uuid
         self._keeps_uploads = keeps_uploads
         self._is_running = self._is_handing_over = False
         # By whether they are long: the writes under way, and the kinds of which new ones have to wait.
@@ -112,7 +121,8 @@ class Roles:
     def _after_tick(self, changes: state.Changes) -> None:
         if not self._is_running:
             return
-        raft, role = self._replica.raft, self.current
+        raft = self._replica.raft
+        role = self.current
         try:
             if role.leads:
                 if not (raft.is_leader and raft.term == role.term and role.store.is_writable):
@@ -220,7 +230,8 @@ class Roles:
         unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
         if not self.takes(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")
-        role, written = self.current, self.current.store.written
+        role = self.current
+        written = self.current.store.written
         self._busy[is_long] += 1
         end = asyncio.timeout(None)
         try:
@@ -314,7 +325,8 @@ class Roles:
 
     async def _resign(self) -> None:
         """Become a follower, after the background tasks have recorded their end."""
-        role, self._is_handing_over = self.current, True
+        role = self.current
+        self._is_handing_over = True
         try:
             with suppress(TimeoutError, OutcomeUnknown):
                 async with asyncio.timeout(self._config.limits.shutdown_grace_s):

@@ -101,7 +101,8 @@ class Surface:
     `prefix`."""
 
     def __init__(self, prefix: str, routes_of: Callable[[Role], Routes], kind_of: Callable[[str, str], Kind]) -> None:
-        self.prefix, self._kind_of = prefix, kind_of
+        self.prefix = prefix
+        self._kind_of = kind_of
         self._routes_of = routes_of
         self._role: Role | None = None
         self._routes: Routes = []
@@ -124,7 +125,11 @@ class Router:
     """Gives requests to the present role or to the leader."""
 
     def __init__(self, config: Config, rules: GroupRules, replica: Replica, roles: Roles, peers: Peers) -> None:
-        self._limits, self._rules, self._replica, self._roles, self._peers = config.limits, rules, replica, roles, peers
+        self._limits = config.limits
+        self._rules = rules
+        self._replica = replica
+        self._roles = roles
+        self._peers = peers
         self._links = Links(config.public_url, config.trusted_proxies)
         self._has_key_manager = config.key_manager is not None
         self._reads = StaleReads(config, replica, roles)
@@ -252,9 +257,12 @@ class Router:
     ) -> T:
         """`here()` if this gateway takes writes, else `there(leader)`, which `ask`s it. Raises NoQuorum if no leader
         takes the work within `leader_wait_s`; the time of a leadership transfer doesn't count."""
-        roles, replica, left_s = self._roles, self._replica, self._rules.leader_wait_s
+        roles = self._roles
+        replica = self._replica
+        left_s = self._rules.leader_wait_s
         while not roles.takes(is_long=is_long):
-            leader, version = replica.raft.leader, replica.leadership.version
+            leader = replica.raft.leader
+            version = replica.leadership.version
             if leader in self._peers.linked():
                 assert leader is not None
                 try:
@@ -264,7 +272,8 @@ class Router:
                         continue
             if left_s <= 0:
                 raise self._peers.leader_unreachable() or replica.no_quorum()
-            began, holds = now(), roles.holds
+            began = now()
+            holds = roles.holds
             await roles.changed(_RETRY_S)
             left_s -= 0 if holds else now() - began
         return await here()

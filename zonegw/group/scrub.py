@@ -23,7 +23,8 @@ class Pass:
 
     def step(self, view: View, rows_max: int, bytes_max: int) -> bool:
         """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
-        rows_end, size = self.rows + rows_max, 0
+        rows_end = self.rows + rows_max
+        size = 0
         for key, row in view.scan(self.watch.position, state.PARTS):
             if self.rows >= rows_end or size >= bytes_max:
                 return False
@@ -37,7 +38,8 @@ class Pass:
         return True
 
     def _conclude(self, view: View) -> None:
-        head, total = state.read_head(view), self.watch.total % state.DIGEST_MODULUS
+        head = state.read_head(view)
+        total = self.watch.total % state.DIGEST_MODULUS
         if head.digest not in (None, total):
             self.findings.append(state.OTHER_ROWS)
         elif head.digest is None and head.applied and not self.findings:

@@ -24,7 +24,9 @@ class StaleReads:
     """With a majority, or without the setting, a read sees every write that was acknowledged before it."""
 
     def __init__(self, config: Config, replica: Replica, roles: Roles) -> None:
-        self._is_on, self._replica, self._roles = config.stale_reads, replica, roles
+        self._is_on = config.stale_reads
+        self._replica = replica
+        self._roles = roles
 
     async def serve(
         self, request: web.Request, handle: Callable[[Role], Awaitable[web.StreamResponse]]
@@ -49,7 +51,8 @@ class StaleReads:
 
 def _is_for_active_image(role: Role, request: web.Request) -> bool:
     """Raises NotFound, Forbidden."""
-    resource, name = request.match_info.route.resource, request.match_info.get("id", "")
+    resource = request.match_info.route.resource
+    name = request.match_info.get("id", "")
     path = None if resource is None else resource.canonical
     if path in _BY_UUID:
         return role.images.show(identity(request), name)["status"] == "active"

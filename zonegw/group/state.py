@@ -62,7 +62,8 @@ class _Entry(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_head, _entry = msgspec.msgpack.Decoder(Head).decode, msgspec.msgpack.Decoder(_Entry).decode
+_head = msgspec.msgpack.Decoder(Head).decode
+_entry = msgspec.msgpack.Decoder(_Entry).decode
 _changes = msgspec.msgpack.Decoder(Changes).decode
 
 
@@ -104,7 +105,8 @@ def checksum(row: bytes | None) -> int:
 
 def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
     """All rows of a state, for a snapshot. Raises DamagedRecord."""
-    digest, total = None, 0
+    digest = None
+    total = 0
     for piece in rows:
         for key, row in piece:
             if key == HEAD:
@@ -181,7 +183,8 @@ def _remove_parts(view: View, head: Head) -> list[bytes]:
     parts = [view.get(key) or b"" for key in keys]
     for key in keys:
         view.delete(key)
-    head.partial, head.parts = b"", 0
+    head.partial = b""
+    head.parts = 0
     return parts
 
 

@@ -63,7 +63,8 @@ class LeaderReports:
     """The last status document of a leader, which may have been this gateway."""
 
     def __init__(self, replica: Replica, peers: Peers) -> None:
-        self._replica, self._peers = replica, peers
+        self._replica = replica
+        self._peers = peers
         self._document: dict[str, Any] | None = None
         self._asked_at = 0.0
         self._complete_to: float | None = None
@@ -83,14 +84,16 @@ class LeaderReports:
         return None if self._complete_to is None else age_now() - self._complete_to
 
     def note(self, document: dict[str, Any], asked_at: float) -> None:
-        self._document, self._asked_at = document, asked_at
+        self._document = document
+        self._asked_at = asked_at
         if document["staleness_s"] is not None:
             complete_to = asked_at - document["staleness_s"]
             self._complete_to = max(complete_to, self._complete_to or complete_to)
 
     async def ask(self) -> None:
         """Get a new report, if another gateway leads."""
-        leader, asked_at = self._replica.raft.leader, age_now()
+        leader = self._replica.raft.leader
+        asked_at = age_now()
         if leader is None or leader not in self._peers.linked():
             return
         with suppress(PeerAway):
@@ -105,8 +108,12 @@ class GroupStatus:
     def __init__(
         self, config: Config, replica: Replica, roles: Roles, peers: Peers, reports: LeaderReports, repair: Repair
     ) -> None:
-        self._config, self._replica, self._roles, self._peers = config, replica, roles, peers
-        self._reports, self._repair = reports, repair
+        self._config = config
+        self._replica = replica
+        self._roles = roles
+        self._peers = peers
+        self._reports = reports
+        self._repair = repair
         self.is_stopping = False
 
     async def run(self) -> None:
@@ -167,14 +174,16 @@ class GroupStatus:
 
     def settings(self) -> dict[str, str]:
         """Digests of what must be the same at all gateways, and whose difference would show only now and then."""
-        file, stores = self._config.auth.tokens_file, self._config.stores
+        file = self._config.auth.tokens_file
+        stores = self._config.stores
         tokens = b""
         with suppress(OSError):
             tokens = b"" if file is None else file.read_bytes()
         kinds = sorted((one.name, one.zone or "", type(one).__name__, getattr(one, "shared", False)) for one in stores)
         kinds += sorted((one.name, "", "deduplicate", True) for one in stores if getattr(one, "deduplicate", False))
         found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
-        steps, events = self._config.imports, self._config.notifications
+        steps = self._config.imports
+        events = self._config.notifications
         # Only if they are used: an earlier release has neither.
         if steps.unpack or steps.convert_to or steps.inject:
             found["the steps of [import]"] = repr(
@@ -189,7 +198,8 @@ class GroupStatus:
         return {what: sha256(content).hexdigest() for what, content in found.items()}
 
     def document(self) -> dict[str, Any]:
-        role, report = self._roles.current, self._reports.document
+        role = self._roles.current
+        report = self._reports.document
         document = role.status.document()
         group = self._replica.status() | {"leads": role.leads}
         problems = filter(None, [self._replica.problem(), *self._peers.problems(self.settings())])

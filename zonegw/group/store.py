@@ -94,7 +94,8 @@ class Rows(Txn):
     def scan(
         self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        first, last = CODES[table] + start, _ENDS[table] if end is None else CODES[table] + end
+        first = CODES[table] + start
+        last = _ENDS[table] if end is None else CODES[table] + end
         for coded, row in self._log.view().scan(first, last, reverse=reverse):
             yield coded[1:], self._value(table, coded, row)
 
@@ -116,7 +117,8 @@ class _Pending(Rows):
         callbacks: Callbacks | None = None,
     ) -> None:
         super().__init__(log, on_damage, callbacks)
-        self._layers, self._counts = layers, counts
+        self._layers = layers
+        self._counts = counts
 
     def get(self, table: str, key: bytes) -> bytes | None:
         for layer in self._layers:
@@ -189,8 +191,11 @@ class ReplicatedStore(Store):
         head = state.read_head(log.view())
         self._log = log
         self._rows = Rows(log, self._report)
-        self._leads, self._has_led, self._is_copy = leads, leads, is_copy
-        self._base, self._counts = head.commit, head.counts
+        self._leads = leads
+        self._has_led = leads
+        self._is_copy = is_copy
+        self._base = head.commit
+        self._counts = head.counts
         self._open: _Commit | None = None
         self._under_way: deque[_Commit] = deque()  # the newest first
         self._used: int | None = None
@@ -223,7 +228,8 @@ class ReplicatedStore(Store):
             self.check_room(self.limits.store_reserve_bytes if reserved else 0)
         own: Tables = {}
         callbacks: Callbacks = {}
-        counts, layers = self._counts.copy(), [own, *(commit.tables for commit in self._commits())]
+        counts = self._counts.copy()
+        layers = [own, *(commit.tables for commit in self._commits())]
         yield _Pending(self._log, self._report, layers, counts, callbacks)
         if not own and not callbacks:
             return
@@ -279,7 +285,8 @@ class ReplicatedStore(Store):
         """Append what was written since the last time, in a tick of the leader."""
         if self._open is None or len(self._under_way) >= COMMITS_UNDER_WAY_MAX:
             return
-        commit, self._open = self._open, None
+        commit = self._open
+        self._open = None
         commit.began, name = now(), random.randbytes(8)
         self._under_way.appendleft(commit)
         *parts, last = state.entries(self._base, name, commit.tables, self._counts)
@@ -294,7 +301,8 @@ class ReplicatedStore(Store):
         if is_skipped or self._under_way[-1] is not commit:
             return self.end()
         self._under_way.pop()
-        self.acknowledged, self._used = commit.last, None
+        self.acknowledged = commit.last
+        self._used = None
         for waiter in commit.waiters:
             if not waiter.done():
                 waiter.set_result(None)
@@ -305,7 +313,9 @@ class ReplicatedStore(Store):
 
     def end(self) -> None:
         """Take no more writes, and drop those that are not committed. The next leader may still commit some."""
-        commits, self._open, self._leads = self._commits(), None, False
+        commits = self._commits()
+        self._open = None
+        self._leads = False
         self._under_way.clear()
         for waiter in (waiter for commit in commits for waiter in commit.waiters if not waiter.done()):
             waiter.set_exception(leadership_lost())

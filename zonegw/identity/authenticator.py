@@ -126,7 +126,9 @@ class KeystoneTokens:
         now_us: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._config, self._now_us, self._clock = config, now_us, clock
+        self._config = config
+        self._now_us = now_us
+        self._clock = clock
         self.keystone = Keystone(config, limits.keystone_requests_max, now_us=now_us, clock=clock)
         self._seen = seen
         self._known: OrderedDict[str, _Known] = OrderedDict()

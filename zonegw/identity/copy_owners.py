@@ -24,10 +24,14 @@ from zonegw.records import Image, TrashRow
 logger = logging.getLogger(__name__)
 
 # Counting reads every image with data here, so it rests about 200 times as long as that takes.
-LOOK_S, _REST_PER_ROW_S = 5.0, 0.01
-_ROWS_AT_ONCE, _PROJECTS_AT_ONCE, _NAMED_MAX = 128, 50, 10
+LOOK_S = 5.0
+_REST_PER_ROW_S = 0.01
+_ROWS_AT_ONCE = 128
+_PROJECTS_AT_ONCE = 50
+_NAMED_MAX = 10
 # Keystone is asked again about a project that it has; and about others, at most one a second.
-_PRESENT_S, AGAIN_S = 86_400.0, 60.0
+_PRESENT_S = 86_400.0
+AGAIN_S = 60.0
 
 
 class CopyOwners:
@@ -35,9 +39,13 @@ class CopyOwners:
     first look. `problem` names them."""
 
     def __init__(self, db: Database, keystone: Keystone | None) -> None:
-        config, rules = db.config, db.config.auth.keystone
-        self._store, self._catalogue, self._keystone = db.store, db.catalogue, keystone
-        self._projects, self._zone = config.projects, config.zone
+        config = db.config
+        rules = db.config.auth.keystone
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._keystone = keystone
+        self._projects = config.projects
+        self._zone = config.zone
         self.is_on = rules is not None and rules.check_owners
         self._copies: Counter[str] = Counter()
         # The projects of copies that were owed or made since the last count began.
@@ -45,7 +53,8 @@ class CopyOwners:
         self._wake = asyncio.Event()
         # By owner: whether Keystone has its project, and when it said so.
         self._answers: dict[str, tuple[bool, float]] = {}
-        self._refusal, self._retry_at = "", 0.0
+        self._refusal = ""
+        self._retry_at = 0.0
         self.problem: str | None = None
         self.doubted: set[str] | None = None if self.is_on else set()
 
@@ -92,7 +101,8 @@ class CopyOwners:
         copies: Counter[str] = Counter()
         # The backlog comes first: a copy that leaves it has a row of the owners.
         for table, prefix in (("meta", replicas.BACKLOG), (owners.TABLE, b"")):
-            start, end = prefix, prefix + b"\xff" * 64
+            start = prefix
+            end = prefix + b"\xff" * 64
             while rows := list(islice((read := self._store.committed()).scan(table, start, end), _ROWS_AT_ONCE)):
                 for key, row in rows:
                     with skipped("the owner of a copy"):
@@ -120,7 +130,8 @@ class CopyOwners:
 
     def _unconfirmed(self) -> tuple[list[str], list[str]]:
         """The projects that Keystone lacks, and the unmapped ones without an answer; those with most copies first."""
-        ranked, answers = sorted(self._copies, key=lambda owner: (-self._copies[owner], owner)), self._answers
+        ranked = sorted(self._copies, key=lambda owner: (-self._copies[owner], owner))
+        answers = self._answers
         absent = [owner for owner in ranked if owner in answers and not answers[owner][0]]
         return absent, [owner for owner in ranked if owner not in answers and not self._projects.has(owner)]
 

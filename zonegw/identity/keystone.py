@@ -111,7 +111,9 @@ class Keystone:
     def __init__(
         self, config: KeystoneAuth, requests_max: int, *, now_us: Callable[[], int], clock: Callable[[], float]
     ) -> None:
-        self._config, self._now_us, self._clock = config, now_us, clock
+        self._config = config
+        self._now_us = now_us
+        self._clock = clock
         self._places = FairQueue(requests_max, "token checks (limits.keystone_requests_max)")
         self._session: aiohttp.ClientSession | None = None
         self._own: str | None = None
@@ -233,7 +235,8 @@ class Keystone:
     async def _has_project(self, project: str, token: str) -> bool:
         if not re.fullmatch(r"[\w-]+", project, re.ASCII):  # an owner can be any text, and must not change the path
             return False
-        url, headers = f"{self._config.url}/projects/{project}", {"X-Auth-Token": token}
+        url = f"{self._config.url}/projects/{project}"
+        headers = {"X-Auth-Token": token}
         async with self._http().get(url, headers=headers, allow_redirects=False) as answer:
             if answer.status in (401, 403):
                 if answer.status == 401 and self._own == token:

@@ -32,7 +32,8 @@ class SeenTokens:
     """At most `tokens_max` rows. Nothing waits until they are on the disk."""
 
     def __init__(self, store: Store, tokens_max: int) -> None:
-        self._store, self._tokens_max = store, tokens_max
+        self._store = store
+        self._tokens_max = tokens_max
         self._waiting = 0
 
     async def ready(self) -> None:

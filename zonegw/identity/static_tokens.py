@@ -41,7 +41,8 @@ _HIERARCHY = ("admin", "manager", "member", "reader")
 _KEYS = ("sha256", *_LISTED)
 # Unknown keys with which their writer wants to end a token.
 _MEANS_END = re.compile(r"(?i)(?<![a-z])(end(?!point)|exp(?!l)|ttl|days)|until|valid|life|after|deadline|timeout")
-_MEANS_ON, _MEANS_OFF = ("enabled", "active", "valid"), ("disabled", "revoked", "expired", "inactive", "deleted")
+_MEANS_ON = ("enabled", "active", "valid")
+_MEANS_OFF = ("disabled", "revoked", "expired", "inactive", "deleted")
 
 
 class Grant(NamedTuple):
@@ -195,7 +196,8 @@ def _end(row: dict[str, Any], key: str) -> int:
         hint = f"; did you mean {meant}?" if (meant := _seconds(ends_s)) else ""
         raise ConfigError(f"{key}.ends_s must be seconds since 1970, not {ends_s!r:.60}{hint}")
     for name in sorted(row.keys() - _KEYS):
-        value, unknown = row[name], f"{key}.{name} is not a known key"
+        value = row[name]
+        unknown = f"{key}.{name} is not a known key"
         if name.lower() in _MEANS_ON + _MEANS_OFF:
             is_end = value is not (name.lower() in _MEANS_ON)
         else:
@@ -268,7 +270,8 @@ def revoke_token(path: Path, which: str) -> dict[str, Any]:
 
 def _listed(row: dict[str, Any]) -> dict[str, Any]:
     with mistakes.collected():
-        roles, ends_s = _roles(row["roles"], ""), _end(row, "")
+        roles = _roles(row["roles"], "")
+        ends_s = _end(row, "")
     meant = row | {"roles": roles, "ends_s": None if ends_s == _ENDS_MAX_S else ends_s}
     return {"id": _digest_in(row)[:ID_CHARS]} | {key: meant.get(key) for key in _LISTED}
 

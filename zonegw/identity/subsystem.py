@@ -9,8 +9,11 @@ from zonegw.subsystem import Problems, Subsystem, Tasks
 
 class Identities(Subsystem):
     def __init__(self, db: Database, authenticator: Authenticator, tokens: KeystoneTokens | None) -> None:
-        config, keystone = db.config, tokens.keystone if tokens else None
-        self._db, self._authenticator, self._keystone = db, authenticator, keystone
+        config = db.config
+        keystone = tokens.keystone if tokens else None
+        self._db = db
+        self._authenticator = authenticator
+        self._keystone = keystone
         service_type = config.auth.keystone.service_type if config.auth.keystone else ""
         self.unified_limits = UnifiedLimits(config.quotas, keystone, service_type, db.store, config.projects)
         self.copy_owners = CopyOwners(db, keystone)

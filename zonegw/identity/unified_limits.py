@@ -65,7 +65,10 @@ class UnifiedLimits:
         projects: ProjectMap = UNMAPPED,
     ) -> None:
         self._projects = projects
-        self._rules, self._keystone, self._service_type, self._store = rules, keystone, service_type, store
+        self._rules = rules
+        self._keystone = keystone
+        self._service_type = service_type
+        self._store = store
         self._known: Limits = (store.read().row("meta", _KEY) or {}) if rules.keystone else {}
         self._is_away = False
         self.problem: str | None = None
@@ -92,7 +95,8 @@ class UnifiedLimits:
         except (KeystoneAway, msgspec.DecodeError) as error:
             if self.problem != str(error):
                 logger.warning("Keystone can't be asked for limits, so the last known ones hold: %s", error)
-            self.problem, self._is_away = str(error), True
+            self.problem = str(error)
+            self._is_away = True
             return
         found = _of_region(limits, self._rules.keystone_region)
         if is_cut:
@@ -100,7 +104,8 @@ class UnifiedLimits:
         problem = _CUT if is_cut else self._doubt(limits)
         if problem not in (None, self.problem):
             logger.warning("%s", problem)
-        self.problem, self._is_away = problem, False
+        self.problem = problem
+        self._is_away = False
         if found != self._known:
             with self._store.transaction(reserved=True) as txn:
                 txn.put_row("meta", _KEY, found)
@@ -123,7 +128,8 @@ class UnifiedLimits:
 
     def _doubt(self, limits: list[_Limit]) -> str | None:
         """Why the limits that hold may not be those that the operator has registered."""
-        chosen, regions = self._rules.keystone_region, {limit.region_id for limit in limits}
+        chosen = self._rules.keystone_region
+        regions = {limit.region_id for limit in limits}
         named = ", ".join(sorted(filter(None, regions)))
         if not limits:
             return (

@@ -29,8 +29,10 @@ class Activity:
     """A view of the ledger and the import jobs. Without a `txn`, methods use that of a use case."""
 
     def __init__(self, store: Store, ledger: Ledger, jobs: ImportJobs) -> None:
-        self._store, self._arrivals = store, ledger.arrivals
-        self.staged, self.jobs = ledger.staged, jobs
+        self._store = store
+        self._arrivals = ledger.arrivals
+        self.staged = ledger.staged
+        self.jobs = jobs
 
     def follow(self, txn: Txn, table: str, key: bytes) -> None:
         """Another gateway of the group has changed a row of `staged`, `imports` or `uploads`."""

@@ -66,7 +66,8 @@ def metadata_bytes(name: str | None, properties: Mapping[str, Any], tags: list[s
 
 
 def _check_formats_match(attributes: Mapping[str, Any]) -> None:
-    disk, container = attributes["disk_format"], attributes["container_format"]
+    disk = attributes["disk_format"]
+    container = attributes["container_format"]
     if disk in ("ami", "ari", "aki") and container in ("ami", "ari", "aki") and disk != container:
         raise BadRequest("Invalid mix of disk and container formats: for an Amazon image both must be the same")
 

@@ -116,18 +116,26 @@ class Images:
         events: Events | None,
         predecessors: Predecessors,
     ) -> None:
-        config, self.predecessors = db.config, predecessors
-        self.store, self.queue, self.ids, self.catalogue = db.store, db.queue, db.ids, db.catalogue
-        self.zone, self.gateway, self.limits, self.projects = (
-            config.zone,
-            config.gateway,
-            config.limits,
-            config.projects,
-        )
+        config = db.config
+        self.predecessors = predecessors
+        self.store = db.store
+        self.queue = db.queue
+        self.ids = db.ids
+        self.catalogue = db.catalogue
+        self.zone = config.zone
+        self.gateway = config.gateway
+        self.limits = config.limits
+        self.projects = config.projects
         self.certificate_ids = config.certificate_ids
-        self.policy, self.protections = config.policy, config.protections
-        self._registry, self._data, self.activity, self.quotas, self.events = registry, data, activity, quotas, events
-        self._disk_formats, self._list_new_here = config.disk_formats, config.list_new == "here"
+        self.policy = config.policy
+        self.protections = config.protections
+        self._registry = registry
+        self._data = data
+        self.activity = activity
+        self.quotas = quotas
+        self.events = events
+        self._disk_formats = config.disk_formats
+        self._list_new_here = config.list_new == "here"
         self._formats = {
             "disk_format": tuple(config.disk_formats or DISK_FORMATS),
             "container_format": tuple(config.container_formats or CONTAINER_FORMATS),

@@ -148,7 +148,8 @@ class ImportJobs:
 
     def follow(self, txn: Txn, key: bytes) -> None:
         """Another gateway of the group has changed this row."""
-        row, known = txn.row("imports", key), self._jobs.get(str(UUID(bytes=key)))
+        row = txn.row("imports", key)
+        known = self._jobs.get(str(UUID(bytes=key)))
         if row is not None:
             job = self._jobs[str(UUID(bytes=key))] = msgspec.convert(row, Job)
             if known is None or self._latest.get(job.uuid) is known:

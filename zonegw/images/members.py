@@ -108,7 +108,8 @@ class Members:
         if project != who.project and not who.is_admin:
             raise Forbidden("Only members of the project can list what is shared with it")
         found: list[tuple[int, bool]] = []
-        turns, scopes = self._images.turns, [listing.member_scope(project, s) for s in visibility.MEMBER_STATUSES]
+        turns = self._images.turns
+        scopes = [listing.member_scope(project, s) for s in visibility.MEMBER_STATUSES]
         async with turns.listing(who.project), turns.reading(who.project) as turn:
             after: bytes | None = None
             while (after := self._read_shared(who, project, scopes, after, turn, found)) is not None:

@@ -64,20 +64,22 @@ class Metadefs:
         turns: Turns,
         events: Events | None,
     ) -> None:
-        self._store, self._catalogue, self._limits, self.policy = (
-            db.store,
-            db.catalogue,
-            db.config.limits,
-            db.config.policy,
-        )
-        self._registry, self._reached, self._turns, self._events = registry, reached, turns, events
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self.policy = db.config.policy
+        self._registry = registry
+        self._reached = reached
+        self._turns = turns
+        self._events = events
 
     # Reads.
 
     async def visible(self, who: Identity) -> list[Metadef]:
         """The namespaces that `who` sees, by name."""
         async with self._turns.listing(who.project):
-            rows, names = self._store.committed, metadefs.names(self._store.committed())
+            rows = self._store.committed
+            names = metadefs.names(self._store.committed())
             found = await self._turns.apply(who.project, lambda name: metadefs.get(rows(), name), names)
         return [metadef for metadef in found if metadef is not None and self._sees(who, metadef)]
 

@@ -58,7 +58,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         # A page spans several views. A name that has moved between them would be missing, or lead to no data.
         for _ in range(_READS_MAX):
             query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
-            stand_ins, found = images.predecessors.stand_ins(who), await _collect(images, who, query, turn)
+            stand_ins = images.predecessors.stand_ins(who)
+            found = await _collect(images, who, query, turn)
             if stand_ins == images.predecessors.stand_ins(who):
                 break
         if images.protections.reads_all(who):
@@ -126,14 +127,16 @@ def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
     Images with equal values are in the order of creation time and ID. So an index also serves orders by its key and
     these two, and the one by name serves a filter by name in the order of creation.
     """
-    keys, descending = [key for key, _ in query.sort], query.sort[0][1]
+    keys = [key for key, _ in query.sort]
+    descending = query.sort[0][1]
     if keys[0] == "number":
         return "number", b"", descending
     if any(backwards != descending for _, backwards in query.sort):
         return None
     value = b""
     if query.name is not None:
-        keys, value = ["name", *(key for key in keys if key != "name")], listing.text_value(query.name)
+        keys = ["name", *(key for key in keys if key != "name")]
+        value = listing.text_value(query.name)
     order = list(dict.fromkeys([keys[0], "created_at", "id"]))
     if keys != order[: len(keys)]:
         return None
@@ -186,7 +189,8 @@ async def _walked_page(
     reverse: bool,
 ) -> Page:
     """A page that is read from the index in its order."""
-    txn, limits = images.store.committed(), images.limits
+    txn = images.store.committed()
+    limits = images.limits
     mark = _marked(images, txn, who, query)
     after = _place(mark, sort) if mark else query.after
     found: list[Image] = []
@@ -267,17 +271,20 @@ def _listed(
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
     """A page in an order that no index has. Images are read in the order of the first key, until the page is full and
     no further image has the same first value. Only those that can still be on the page stay in memory."""
-    limits, (sort, _) = images.limits, _first_key(query)
+    limits = images.limits
+    (sort, _) = _first_key(query)
     mark = _marked(images, images.store.committed(), who, query)
     best = _Candidates(query, mark, limits)
-    scanned, current = 0, None
+    scanned = 0
+    current = None
     async for image, shown in _by_first_key(images, turn, query, scopes, mark):
         value = listing.sort_value(image, sort)
         if value != current and (best.fill_a_page() or scanned >= limits.list_scan_max):
             found = await best.page(turn)
             if best.fill_a_page() or _is_long(found, scanned, limits):
                 return Page(found, found[-1]["uuid"], size=best.size)
-        scanned, current = scanned + 1, value
+        scanned = scanned + 1
+        current = value
         if scanned > limits.list_scan_max * limits.list_full_scans_max:
             raise BadRequest(f"this order needs {scanned} or more images for one page: sort by another key first")
         if query.matches(shown) and images.lists(who, image):
@@ -290,7 +297,9 @@ class _Candidates:
     """The images that can be on the page after `mark`, each as it is stored and as it is shown."""
 
     def __init__(self, query: ListQuery, mark: Image | None, limits: Limits) -> None:
-        self._query, self._mark, self._limits = query, mark, limits
+        self._query = query
+        self._mark = mark
+        self._limits = limits
         self._images: dict[str, tuple[Image, Image]] = {}
         self.size = 0
 
@@ -309,10 +318,12 @@ class _Candidates:
 
     async def page(self, turn: Turn) -> list[Image]:
         """The first page of them; the others are dropped."""
-        known, marks = self._images, [self._mark] if self._mark else []
+        known = self._images
+        marks = [self._mark] if self._mark else []
         ordered = await sort_images([*marks, *(image for image, _ in known.values())], self._query.sort, turn)
         start = next((place + 1 for place, image in enumerate(ordered) if image is self._mark), 0)
-        self._images, self.size = {}, 0
+        self._images = {}
+        self.size = 0
         for image in ordered[start:]:
             if self.fill_a_page():
                 break
@@ -329,7 +340,9 @@ async def _by_first_key(
     sort, reverse = _first_key(query)
     after = _before_group_of(mark, query) if mark else None
     while True:
-        txn, start, read = images.store.committed(), after, []
+        txn = images.store.committed()
+        start = after
+        read = []
         for place, uuid in _walk(images, txn, query, scopes, sort, reverse=reverse, after=start, value=b""):
             after = place
             if (image := substitutes.read(images, txn, query, uuid)) is not None:

@@ -165,13 +165,15 @@ def _values(name: str, text: str) -> frozenset[str]:
 def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     operator, colon, rest = value.partition(":")
     if not colon or operator not in OPERATORS:
-        operator, rest = "eq", value
+        operator = "eq"
+        rest = value
     try:
         moment = _moment(rest)
     except ValueError:
         raise BadRequest(f"{name} must be OPERATOR:TIME, like gt:2026-01-31T00:00:00Z, not {value!r:.60}") from None
     wanted = int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
-    compare, value_of = OPERATORS[operator], itemgetter(name)
+    compare = OPERATORS[operator]
+    value_of = itemgetter(name)
     query.predicates.append(lambda image: compare(value_of(image) // 1_000_000, wanted))
 
 
@@ -186,12 +188,14 @@ def _moment(text: str) -> datetime:
 def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     attribute, _, end = name.rpartition("_")
     bound = whole(name, value)
-    compare, value_of = OPERATORS["gte" if end == "min" else "lte"], itemgetter(attribute)
+    compare = OPERATORS["gte" if end == "min" else "lte"]
+    value_of = itemgetter(attribute)
     query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
 
 
 def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    wanted, value_of = whole(name, value) if value else -1, itemgetter(name)
+    wanted = whole(name, value) if value else -1
+    value_of = itemgetter(name)
     query.predicates.append(lambda image: value_of(image) == wanted)
 
 
@@ -214,7 +218,8 @@ def _property(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _number(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.number, query.all_zones = whole(name, value), True
+    query.number = whole(name, value)
+    query.all_zones = True
 
 
 def _zones(query: ListQuery, name: str, value: str, limits: Limits) -> None:

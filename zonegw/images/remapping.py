@@ -22,7 +22,8 @@ from zonegw.records import Image
 logger = logging.getLogger(__name__)
 
 # Images with a local ID can come later too: by an undelete, a share, or a gateway that has not been restarted yet.
-LOOK_S, _RETRY_S = 60.0, 5.0
+LOOK_S = 60.0
+_RETRY_S = 5.0
 _RETRIED_MAX = 1000
 _REQUEST = Request(Identity("zonegw", "", frozenset()))
 
@@ -38,7 +39,8 @@ class Remapping:
     async def run(self) -> None:
         """Never returns. Run it as a `writer`."""
         while True:
-            left, problem = 0, None
+            left = 0
+            problem = None
             for local, shared in self._projects.items():
                 async for uuid, reason in self._remap(local, shared):
                     left += 1
@@ -52,7 +54,8 @@ class Remapping:
 
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
         """Yields the images that keep the local ID, each with the reason."""
-        zone, is_used_elsewhere = self._images.zone, False
+        zone = self._images.zone
+        is_used_elsewhere = False
         async for image in images_in(self._images, [listing.owner_scope(local)]):
             if image["home_zone"] != zone:
                 is_used_elsewhere = True

@@ -14,7 +14,9 @@ _IMAGES_AT_ONCE = 32
 
 async def images_in(images: Images, scopes: list[bytes]) -> AsyncIterator[Image]:
     """Yield the images in these scopes of `listing`, also those that this zone doesn't list. Run it as a `writer`."""
-    store, catalogue, after = images.store, images.catalogue, None
+    store = images.store
+    catalogue = images.catalogue
+    after = None
     while True:
         await asyncio.sleep(0)
         walk = catalogue.walk(store.read(), listing.of_all_zones(scopes), "id", reverse=False, after=after)

@@ -12,7 +12,8 @@ from zonegw.images.attributes import OR_RAISE
 from zonegw.records import Image
 
 # An image as the registry stores it.
-ROW_MAX_BYTES, WIDE_ROW_MAX_BYTES = 192 * KIB, 512 * KIB
+ROW_MAX_BYTES = 192 * KIB
+WIDE_ROW_MAX_BYTES = 512 * KIB
 # The part of it that only locations may take, so that an upload can always finish: about twenty of them.
 DATA_ROOM_BYTES = 8 * KIB
 # Names of an image's members together: ITEMS_MAX of Keystone's longest IDs, and some more. With the largest metadata
@@ -20,7 +21,10 @@ DATA_ROOM_BYTES = 8 * KIB
 MEMBER_NAMES_MAX_BYTES = 10 * KIB
 # Upper bounds of what the registry stores beside names and values: of an image (all attributes of fixed size, with
 # their versions), a property (its version), a member (status, times, version) and a location (all but store and key).
-_IMAGE_BYTES, _PROPERTY_BYTES, _MEMBER_BYTES, _LOCATION_BYTES = 2 * KIB, 24, 96, 272
+_IMAGE_BYTES = 2 * KIB
+_PROPERTY_BYTES = 24
+_MEMBER_BYTES = 96
+_LOCATION_BYTES = 272
 
 
 def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
@@ -51,7 +55,9 @@ def check_locations(count: int) -> None:
 def row_bytes(image: Image) -> int:
     """An upper bound of the image's size in the registry, which also keeps the name of each property and member with
     its version. It does not depend on the status of the image, of a member or of a location."""
-    properties, members, locations = image["properties"], [*image["members"]], image["locations"]
+    properties = image["properties"]
+    members = [*image["members"]]
+    locations = image["locations"]
     places = [[at["zone"], at.get("placed_by", image["home_zone"]), at["store"], at["key"]] for at in locations]
     named = pack([image["name"], image["owner"], image["tags"], properties, [*properties], members, members, places])
     fixed = len(properties) * _PROPERTY_BYTES + len(members) * _MEMBER_BYTES + len(locations) * _LOCATION_BYTES

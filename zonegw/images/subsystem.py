@@ -22,7 +22,8 @@ class Metadata(Subsystem):
         events: Events | None,
         predecessors: Predecessors,
     ) -> None:
-        config, self._db = db.config, db
+        config = db.config
+        self._db = db
         self.images = images.Images(
             db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events, predecessors
         )

@@ -47,7 +47,10 @@ class Turn:
     def __init__(
         self, project: _Project, turn_max_s: float, projects: Callable[[], int], clock: Callable[[], float]
     ) -> None:
-        self._project, self._turn_max_s, self._projects, self._clock = project, turn_max_s, projects, clock
+        self._project = project
+        self._turn_max_s = turn_max_s
+        self._projects = projects
+        self._clock = clock
         self._began: float | None = None
 
     async def begin(self) -> None:
@@ -73,8 +76,11 @@ class Turn:
     def end(self) -> None:
         """The project rests longer if other projects read lists too, so that all together leave as much."""
         if self._began is not None:
-            now, began, self._began = self._clock(), self._began, None
-            took_s, rest = now - began, _REST * self._projects()
+            now = self._clock()
+            began = self._began
+            self._began = None
+            took_s = now - began
+            rest = _REST * self._projects()
             # Rest that it has had beyond what it owed counts, up to that for one turn.
             rested_s = min(max(0.0, began - self._project.rests_until), rest * self._turn_max_s)
             owed_s = max(0.0, self._project.rests_until - began) if self._project.grace_turns else 0.0
@@ -112,7 +118,8 @@ class Turns:
     """The lists of all projects."""
 
     def __init__(self, limits: Limits, *, clock: Callable[[], float] = time.perf_counter) -> None:
-        self._limits, self._clock = limits, clock
+        self._limits = limits
+        self._clock = clock
         self._projects: dict[str, _Project] = {}
 
     @contextlib.asynccontextmanager

@@ -89,8 +89,14 @@ class Imports:
         web: WebDownload,
         rules: ImportRules,
     ) -> None:
-        self._images, self._image_data, self._ingest, self._stores, self._web = images, image_data, ingest, stores, web
-        self._staged, self._jobs, self._limits = images.activity.staged, images.activity.jobs, images.limits
+        self._images = images
+        self._image_data = image_data
+        self._ingest = ingest
+        self._stores = stores
+        self._web = web
+        self._staged = images.activity.staged
+        self._jobs = images.activity.jobs
+        self._limits = images.limits
         self._certificates = image_data.certificates
         self.methods = rules.methods
 
@@ -142,7 +148,9 @@ class Imports:
         return check
 
     async def _start(self, step: StartImport) -> Signature | None:
-        request, uuid, wanted = step.request, step.uuid, step.wanted
+        request = step.request
+        uuid = step.uuid
+        wanted = step.wanted
         if self._jobs.get(step.job) is None:
             targets = self._startable(request, uuid, wanted)
             if wanted.method == LOCATION and wanted.uri is not None and not is_web(wanted.uri):
@@ -167,7 +175,9 @@ class Imports:
 
     def _startable(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
         """The stores that lack the data. Raises what forbids the import now."""
-        images, read, action = self._images, self._images.store.read(), action_of(wanted.method)
+        images = self._images
+        read = self._images.store.read()
+        action = action_of(wanted.method)
         if self._is_for_clones(wanted) and images.policy.allows(
             FOR_CLONES, request.who, images.find(read, request.who, uuid)
         ):
@@ -206,7 +216,8 @@ class Imports:
         return targets
 
     def _check(self, image: Image, wanted: Wanted) -> None:
-        method, status = wanted.method, image["status"]
+        method = wanted.method
+        status = image["status"]
         downloads = wanted.uri is not None and (method != LOCATION or is_web(wanted.uri))
         needed = method if method != LOCATION else WEB_DOWNLOAD if downloads else None
         if needed is not None and needed not in self.methods:
@@ -226,7 +237,8 @@ class Imports:
             raise Conflict("the image's data are still being staged: wait for it")
 
     def _check_quotas(self, image: Image, wanted: Wanted, copies: int) -> None:
-        read, quotas = self._images.store.read(), self._images.quotas
+        read = self._images.store.read()
+        quotas = self._images.quotas
         quotas.check_size(read, image["owner"], copies * (image["size"] or 0))
         if wanted.uri is not None:
             quotas.check_uploading(read, image["owner"])
@@ -247,7 +259,9 @@ class Imports:
         return [name for name in targets if name not in there]
 
     def _job(self, step: StartImport, targets: list[str]) -> Job:
-        who, wanted, now = step.request.who, step.wanted, self._images.catalogue.now_us()
+        who = step.request.who
+        wanted = step.wanted
+        now = self._images.catalogue.now_us()
         return Job(
             id=step.job,
             uuid=step.uuid,
@@ -281,7 +295,8 @@ class Imports:
         expired = self._staged.expired(self._images.catalogue.now_us())
         for uuid in [uuid for uuid in self._staged.sizes() if not self._jobs.is_busy(uuid)]:
             with skipped(f"staged data of image {uuid}"):
-                read, catalogue = self._images.store.read(), self._images.catalogue
+                read = self._images.store.read()
+                catalogue = self._images.catalogue
                 image = None if catalogue.has_namesake(read, uuid) else catalogue.get(read, uuid)
                 if uuid in expired or (image is not None and image["status"] != "queued"):
                     with self._images.store.transaction() as txn:

@@ -134,9 +134,15 @@ class JobSteps:
     """Takes the steps. Each method returns the fields of the job that change."""
 
     def __init__(self, images: Images, ledger: Ledger, stores: StoreNames, rules: ImportRules) -> None:
-        self._store, self._images, self._quotas, self._jobs = images.store, images, images.quotas, images.activity.jobs
-        self._stores, self._rules = stores, rules
-        self._arrivals, self._staged, self._garbage = ledger.arrivals, ledger.staged, ledger.garbage
+        self._store = images.store
+        self._images = images
+        self._quotas = images.quotas
+        self._jobs = images.activity.jobs
+        self._stores = stores
+        self._rules = rules
+        self._arrivals = ledger.arrivals
+        self._staged = ledger.staged
+        self._garbage = ledger.garbage
 
     def handlers(self) -> Handlers:
         return {
@@ -229,7 +235,8 @@ class JobSteps:
 
     async def _register(self, step: ImportRegisters) -> Progress:
         job = self._held(step.turn.job, step.turn.holder)
-        is_new, placed = job.steps < step.turn.number, job.placed
+        is_new = job.steps < step.turn.number
+        placed = job.placed
         try:
             progress = await self._once(self._append, step)
             image = self._images.catalogue.get(self._store.read(), job.uuid)
@@ -245,7 +252,9 @@ class JobSteps:
         return progress
 
     def _append(self, txn: Txn, job: Job, _step: ImportRegisters) -> Fields:
-        image, keys, staged = self._image(txn, job), [at["key"] for at in job.placed], self._staged.get(job.uuid)
+        image = self._image(txn, job)
+        keys = [at["key"] for at in job.placed]
+        staged = self._staged.get(job.uuid)
         self._quotas.check_size(txn, image["owner"], sum(location["size"] for location in job.placed))
         changes = _activation(job, image)
         if changes and job.method in WITH_STEPS:

@@ -12,7 +12,9 @@ class Meter:
 
     def begin(self, activity: str, total: int | None = None) -> None:
         """Without a `total`, bytes are counted."""
-        self.activity, self._total, self._done = activity, total, 0
+        self.activity = activity
+        self._total = total
+        self._done = 0
 
     def reach(self, done: int) -> None:
         self._check_wanted()

@@ -44,7 +44,9 @@ class Preparation:
     def __init__(
         self, shop: ImportEnvironment, quota: Allowance | None, meter: Meter, sha512: str, staged: Data
     ) -> None:
-        self._shop, self._rules, self._meter = shop, shop.rules, meter
+        self._shop = shop
+        self._rules = shop.rules
+        self._meter = meter
         self._space = Workspace(shop, _largest(shop, quota), meter)
         self._staged = self._data = staged
         self._sha512 = sha512
@@ -55,7 +57,9 @@ class Preparation:
 
     async def run(self, formats: Formats, *, may_change: bool) -> Prepared:
         """Raises BadRequest for data that are damaged or unsafe, and what `Workspace.run` does."""
-        disk, wanted, rules = str(formats[0]), self._rules.convert_to, self._shop.inspection
+        disk = str(formats[0])
+        wanted = self._rules.convert_to
+        rules = self._shop.inspection
         # Kernels, ramdisks and containers are used packed.
         if may_change and formats[1] in ("bare", "ovf") and disk not in ("aki", "ari"):
             if self._rules.unpack:
@@ -65,7 +69,8 @@ class Preparation:
             if wanted and disk != wanted and disk in DRIVERS:
                 await self._inspect(_STRICT, (disk, "bare"))
                 await self._convert(disk, wanted)
-                formats, rules = (wanted, "bare"), _STRICT
+                formats = (wanted, "bare")
+                rules = _STRICT
         virtual_size = (await self._inspect(rules, formats)).virtual_size(self._data.size)
         return Prepared(None if self._data is self._staged else self._data, formats, virtual_size)
 
@@ -118,7 +123,8 @@ class Preparation:
         sector = await self._first_sector()
         for beginning, what, kind in PACKED:
             if kind in UNPACKERS and re.match(beginning, sector):
-                source, target = await self._file(), self._space.new()
+                source = await self._file()
+                target = self._space.new()
                 self._meter.begin("unpacking", 100)
                 ended = await self._space.run("unpack", kind, source, target)
                 if ended.status:
@@ -129,7 +135,8 @@ class Preparation:
     async def _convert(self, disk: str, wanted: str) -> None:
         if shutil.which("qemu-img") is None:
             raise Unavailable("the data can't be converted: ask the operator to install qemu-img on the gateways")
-        source, target = await self._file(), self._space.new()
+        source = await self._file()
+        target = self._space.new()
         self._meter.begin(f"converting from {disk} to {wanted}", 100)
         found = json.loads(await self._qemu("info", disk, "--output=json", source))
         details = found.get("format-specific", {}).get("data", {})

@@ -96,9 +96,12 @@ class Import:
     """One start of a job."""
 
     def __init__(self, runner: Runner, job: Job) -> None:
-        self._runner, self._ingest, self._limits = runner, runner.ingest, runner.limits
+        self._runner = runner
+        self._ingest = runner.ingest
+        self._limits = runner.limits
         self._progress = steps.Progress(job, None, None)
-        self._number, self._has_begun = job.steps, False
+        self._number = job.steps
+        self._has_begun = False
         self._meter = Meter(self._check_wanted)
         self._preparation: Preparation | None = None
         # What the steps have made of the staged data.
@@ -180,8 +183,10 @@ class Import:
 
     async def _carry_out_patiently(self) -> None:
         """A failure would discard the staged data, so the restart of another gateway of the group is waited for."""
-        limits, clock = self._limits, asyncio.get_running_loop().time
-        backoff, end = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s), clock() + limits.import_wait_max_s
+        limits = self._limits
+        clock = asyncio.get_running_loop().time
+        backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
+        end = clock() + limits.import_wait_max_s
         while True:
             try:
                 return await self._carry_out()
@@ -240,7 +245,8 @@ class Import:
 
     async def _source(self, image: Image) -> AsyncGenerator[bytes]:
         """The changed data, the staged data, or else those of the image."""
-        reader, staged = self._runner.reader, self._progress.staged
+        reader = self._runner.reader
+        staged = self._progress.staged
         data = self._changed or await (reader.open(image) if staged is None else reader.find(staged))
         if data is None:
             raise NotFound("the image's data are gone")
@@ -248,7 +254,9 @@ class Import:
 
     async def _prepare(self) -> None:
         """Take staged data through the steps. The image's formats may have changed since the data were staged."""
-        runner, job, staged = self._runner, self.job, self._progress.staged
+        runner = self._runner
+        job = self.job
+        staged = self._progress.staged
         if staged is None or self._changed is not None or job.owned or (job.placed and not job.stores):
             return
         if job.sha512 not in (None, staged["sha512"]):
@@ -286,7 +294,8 @@ class Import:
             await self._write(store, may_order=False)
 
     async def _write(self, store: str, *, may_order: bool) -> None:
-        staged, copier = self._progress.staged, self._runner.copier
+        staged = self._progress.staged
+        copier = self._runner.copier
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
@@ -305,7 +314,9 @@ class Import:
     async def _copy(self, store: str) -> bool:
         """Leave a store of this zone to the copier. False if the image must get it together with other stores or not at
         all, or if the leader has an earlier release."""
-        runner, job, own = self._runner, self.job, self._ingest.transfers.own
+        runner = self._runner
+        job = self.job
+        own = self._ingest.transfers.own
         name = next((name for name in own.offered if named(own.zone, name) == store), None)
         if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
             return False

@@ -15,7 +15,11 @@ from zonegw.subsystem import Subsystem, Tasks
 
 class Importing(Subsystem):
     def __init__(self, db: Database, blobs: Blobs, images: Images, data: DataUseCases, copier: Copier) -> None:
-        config, rules, limits, jobs, self._db = db.config, db.config.imports, db.config.limits, images.activity.jobs, db
+        config = db.config
+        rules = db.config.imports
+        limits = db.config.limits
+        jobs = images.activity.jobs
+        self._db = db
         web = WebDownload(rules.web, limits)
         place = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.give_way)
         self.imports = Imports(images, data.image_data, blobs.ingest, data.stores, web, rules)

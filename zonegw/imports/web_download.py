@@ -123,7 +123,8 @@ class WebDownload:
     async def read(self, uri: str) -> AsyncGenerator[bytes]:
         """The data of a URL. Raises BadRequest if it is not allowed, BodyTooLarge, and DataUnavailable if the server
         fails, or sends no data or not all of them."""
-        deadline, size = asyncio.get_running_loop().time() + self._limits.web_download_max_s, 0
+        deadline = asyncio.get_running_loop().time() + self._limits.web_download_max_s
+        size = 0
         try:
             async with self._answer(self.check(uri), deadline) as answer:
                 self._check_announced(answer.response)
@@ -147,7 +148,8 @@ class WebDownload:
             raise DataUnavailable(f"{uri} can't be fetched: {_short(error)}") from error
 
     async def _body(self, answer: "_Answer", deadline: float) -> AsyncGenerator[bytes]:
-        idle_s, rate = self._limits.web_idle_max_s, self._limits.transfer_bytes_per_s_min
+        idle_s = self._limits.web_idle_max_s
+        rate = self._limits.transfer_bytes_per_s_min
         async with aclosing(incoming(answer.response.content.readany, idle_s, rate)) as pieces:
             while piece := await _next(pieces, deadline):
                 yield piece

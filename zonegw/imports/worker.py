@@ -79,7 +79,9 @@ UNPACKERS: dict[str, Callable[[BinaryIO], Iterator[bytes]]] = {
 
 def unpack(kind: str, source: str, target: str, size_max: int) -> None:
     """Zeros become holes."""
-    zeros, size, shown = bytes(_BLOCK_BYTES), 0, 0
+    zeros = bytes(_BLOCK_BYTES)
+    size = 0
+    shown = 0
     with open(source, "rb") as packed, open(target, "wb") as plain:
         packed_size = packed.seek(0, os.SEEK_END)
         packed.seek(0)
@@ -101,7 +103,8 @@ def unpack(kind: str, source: str, target: str, size_max: int) -> None:
 def check_whole(driver: str, source: str) -> None:
     """QEMU reads zeros where a file was cut off. `qemu-img check` misses that in a VDI, and within the last cluster of
     other formats. The map has a line for each extent, and may have millions."""
-    command, end = ["qemu-img", "map", "-f", driver, "--output=json", source], 0
+    command = ["qemu-img", "map", "-f", driver, "--output=json", source]
+    end = 0
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, close_fds=False) as child:
         for line in child.stdout or ():
             extent = json.loads(line.strip(b"[],\n") or b"{}")

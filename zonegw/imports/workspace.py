@@ -63,7 +63,9 @@ class Workspace:
     """No file grows beyond `largest`. Files go by the paths under which a child opens them. Methods raise OSError."""
 
     def __init__(self, shop: ImportEnvironment, largest: Allowance, meter: Meter) -> None:
-        self._shop, self.largest, self.meter = shop, largest, meter
+        self._shop = shop
+        self.largest = largest
+        self.meter = meter
         self._files: dict[str, IO[bytes]] = {}
 
     def new(self) -> str:
@@ -96,7 +98,8 @@ class Workspace:
 
     def _check_room(self) -> None:
         """Steps fail well before the gateway refuses other writes."""
-        directory, wanted = self._shop.directory, 2 * self._shop.limits.disk_reserve_bytes
+        directory = self._shop.directory
+        wanted = 2 * self._shop.limits.disk_reserve_bytes
         if free_bytes(directory) < wanted:
             self._shop.make_room(directory, 2 * wanted)
             if free_bytes(directory) < wanted:
@@ -142,7 +145,8 @@ class Workspace:
         output = errors = b""
         while True:
             status = child.poll()
-            output, errors = _with_more(output, child.stdout), _with_more(errors, child.stderr)
+            output = _with_more(output, child.stdout)
+            errors = _with_more(errors, child.stderr)
             if status is not None:
                 complaint = errors.decode(errors="replace").strip().rpartition("\n")[2]
                 return Ended(status, output, complaint or "the program ended without a message")

@@ -173,12 +173,15 @@ class Broker:
     """One connection. After any error it is unusable."""
 
     def __init__(self, connection: AbstractConnection, channel: AbstractChannel, rules: NotificationRules) -> None:
-        self._connection, self._channel, self._rules = connection, channel, rules
+        self._connection = connection
+        self._channel = channel
+        self._rules = rules
         self._declared: set[str] = set()
 
     async def declare(self, priority: str) -> None:
         """The queues keep the events until a listener comes."""
-        rules, channel = self._rules, type(self._channel)
+        rules = self._rules
+        channel = type(self._channel)
         kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
         await self._ensure(channel.exchange_declare, rules.exchange, exchange_type="topic", **kind)
         of_quorum = {

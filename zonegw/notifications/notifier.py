@@ -21,8 +21,11 @@ class Notifier:
     """See `zonegw.images.events`."""
 
     def __init__(self, db: Database, reports: Reports, activity: Activity) -> None:
-        self._store, self._catalogue, self._now_us = db.store, db.catalogue, db.now_us
-        self.reports, self._activity = reports, activity
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._now_us = db.now_us
+        self.reports = reports
+        self._activity = activity
         self.outbox = Outbox(db.queue, db.config.limits.store_soft_limit_bytes // 8, db.now_us)
         self.publisher = Publisher(db.store, self.outbox, reports.rules)
         db.catalogue.on_correction(self._corrected)

@@ -27,7 +27,9 @@ HOLD_US = 30_000_000
 LOSS_SHOWN_US = 3_600_000_000
 # Only these may fill the second half: they begin and end what is billed.
 _ESSENTIAL = ("image.create", "image.upload", "image.activate", "image.delete")
-_TOTALS, _FIRST, _END = b"outbox", b"outbox/", b"outbox0"
+_TOTALS = b"outbox"
+_FIRST = b"outbox/"
+_END = b"outbox0"
 
 
 class Event(msgspec.Struct):
@@ -57,12 +59,15 @@ class Outbox:
     """`filled` is set after each commit with new events."""
 
     def __init__(self, queue: WriteQueue, max_bytes: int, now_us: Callable[[], int]) -> None:
-        self._queue, self._max_bytes, self.now_us = queue, min(max_bytes, OUTBOX_MAX_BYTES), now_us
+        self._queue = queue
+        self._max_bytes = min(max_bytes, OUTBOX_MAX_BYTES)
+        self.now_us = now_us
         self.filled = asyncio.Event()
 
     def add(self, txn: Txn, event: Event) -> None:
         """A full outbox drops the event, so that the broker never stops a write."""
-        sums, row = totals(txn), msgspec.msgpack.encode(event)
+        sums = totals(txn)
+        row = msgspec.msgpack.encode(event)
         if sums.size + len(row) > self._max_bytes // (1 if event.type in _ESSENTIAL else 2):
             return self.count_dropped(txn, 1, "the outbox is full")
         sums.added, sums.waiting, sums.size = sums.added + 1, sums.waiting + 1, sums.size + len(row)

@@ -90,7 +90,8 @@ def of_image(before: Image | None, after: Image | None, job: Job | None, now_us:
         if before is not None:
             yield "image.delete", image_payload(before) | {"status": "deleted"} | _deleted(now_us)
         return
-    payload, stores = image_payload(after), _stores(after)
+    payload = image_payload(after)
+    stores = _stores(after)
     if before is None:
         yield "image.create", payload
     if reached := stores - _stores(before):
@@ -108,7 +109,8 @@ def _stores(image: Image | None) -> set[str]:
 
 
 def _of_members(before: Image, after: Image, now_us: int) -> Described:
-    old, new = before["members"], after["members"]
+    old = before["members"]
+    new = after["members"]
     for project, member in (old | new).items():
         if old.get(project) != new.get(project):
             payload = {"image_id": image_id(after), "member_id": project, "status": member["status"], **_times(member)}
@@ -139,7 +141,8 @@ def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now
     """`action` is the rule of the policy that allowed the change."""
     latest = after or before
     assert latest is not None
-    name, definition = latest["namespace"], {"protected": False, **latest["definition"]}
+    name = latest["namespace"]
+    definition = {"protected": False, **latest["definition"]}
     shown = {
         field: definition.get(field) for field in ("display_name", "protected", "visibility", "owner", "description")
     }
@@ -150,7 +153,8 @@ def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now
     if before is None or action == "modify_metadef_namespace":
         yield f"metadef_namespace.{'update' if before else 'create'}", payload
     for part in _PARTS:
-        old, new = _items(before, part), _items(after, part)
+        old = _items(before, part)
+        new = _items(after, part)
         if action not in ("delete_metadef_namespace", "delete_metadef_tags"):
             yield from _of_items(after, part, old, new, action, now_us)
         elif old != new:
@@ -164,7 +168,8 @@ def _items(metadef: Metadef | None, part: str) -> dict[str, Payload]:
 def _of_items(
     metadef: Metadef, part: str, old: dict[str, Payload], new: dict[str, Payload], action: str, now_us: int
 ) -> Described:
-    kind, gone = f"metadef_{_PARTS[part][0]}", sorted(old.keys() - new.keys())
+    kind = f"metadef_{_PARTS[part][0]}"
+    gone = sorted(old.keys() - new.keys())
     for name, item in new.items():
         if item == old.get(name):
             continue

@@ -25,7 +25,9 @@ SWITCHED_OFF = {"notifications_waiting": 0, "notifications_dropped": 0, "notific
 
 class Publisher:
     def __init__(self, store: Store, outbox: Outbox, rules: NotificationRules) -> None:
-        self._store, self._outbox, self._rules = store, outbox, rules
+        self._store = store
+        self._outbox = outbox
+        self._rules = rules
         self._backoff = Backoff(store.limits.retry_delay_min_s, store.limits.retry_delay_max_s)
         self._failure: str | None = None
 

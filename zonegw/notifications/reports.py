@@ -40,10 +40,13 @@ class Reports:
 
     def __init__(self, rules: NotificationRules, projects: ProjectMap, now_us: Callable[[], int]) -> None:
         broker.check(rules)
-        self.rules, self._projects, self._now_us = rules, projects, now_us
+        self.rules = rules
+        self._projects = projects
+        self._now_us = now_us
         self._waiting: list[Event] = []
         self._dropped = 0
-        self._added, self._passing = asyncio.Event(), asyncio.Lock()
+        self._added = asyncio.Event()
+        self._passing = asyncio.Lock()
 
     def event(self, event_type: str, payload: Payload | str, priority: str = "info", awaits: int = 0) -> Event:
         """One that happens now, with the project IDs of this zone's Keystone."""

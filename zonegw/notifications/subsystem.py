@@ -14,7 +14,8 @@ from zonegw.subsystem import Problems, Subsystem, Tasks
 
 class Notifications(Subsystem):
     def __init__(self, db: Database, blobs: Blobs, activity: Activity, reports: Reports | None) -> None:
-        self._db, self._ask = db, blobs.ingest.ask
+        self._db = db
+        self._ask = blobs.ingest.ask
         self.notifier = Notifier(db, reports, activity) if reports else None
         if self.notifier is not None:
             blobs.steps.add(self.notifier)

@@ -21,7 +21,9 @@ class CacheHandlers:
         self._images = images
         self._cache = cache
         self._cached = cached
-        self._management, self._seeding, self._held = copies.cache_management, copies.seeding, copies.held
+        self._management = copies.cache_management
+        self._seeding = copies.seeding
+        self._held = copies.held
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -49,7 +51,8 @@ class CacheHandlers:
         )
 
     def _row(self, uuid: str, received: int | None) -> dict[str, Any]:
-        image, known = self._images.catalogue.get(self._images.store.read(), uuid), self._cached.get(uuid)
+        image = self._images.catalogue.get(self._images.store.read(), uuid)
+        known = self._cached.get(uuid)
         key = known.key if known else None
         uncached = "stored" if image and prefetched.in_zone(image, self._images.zone) else "missing"
         state = "fetching" if received is not None else "cached" if key else uncached
@@ -76,7 +79,8 @@ class CacheHandlers:
 
     async def seed(self, request: web.Request) -> web.Response:
         """Pin the image with the data in the body, whose `size` may be in the query."""
-        uuid, size = self._uuid(request), request.query.get("size", "")
+        uuid = self._uuid(request)
+        size = request.query.get("size", "")
         try:
             is_taken = await self._seeding.seed(
                 uuid, int(size) if size.isdecimal() else None, request.content.iter_any()

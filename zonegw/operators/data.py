@@ -28,9 +28,15 @@ class DataHandlers:
     """Handlers of /data."""
 
     def __init__(self, images: Images, blobs: Blobs, data: DataUseCases, registry: Uplink) -> None:
-        self._images, self._undelete, self._trash = images, data.undelete, blobs.ledger.trash
-        self._image_data, self._registry, self._blobs = data.image_data, registry, blobs
-        self._orphans, self._held, self._scrub = blobs.orphans, blobs.unconfirmed, blobs.scrub
+        self._images = images
+        self._undelete = data.undelete
+        self._trash = blobs.ledger.trash
+        self._image_data = data.image_data
+        self._registry = registry
+        self._blobs = blobs
+        self._orphans = blobs.orphans
+        self._held = blobs.unconfirmed
+        self._scrub = blobs.scrub
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -53,7 +59,8 @@ class DataHandlers:
     async def delete_orphans(self, request: web.Request) -> web.Response:
         """Body: {"keys": [...]}, or {"all": true, "older_than_h": HOURS}."""
         asked = await json_object(request)
-        keys, hours = asked.get("keys"), asked.get("older_than_h")
+        keys = asked.get("keys")
+        hours = asked.get("older_than_h")
         if keys is None and (asked.get("all") is not True or hours is None):
             raise BadRequest("the body must have keys, or all and older_than_h")
         if keys is not None and (not isinstance(keys, list) or not all(isinstance(key, str) for key in keys)):
@@ -97,7 +104,8 @@ class DataHandlers:
         if trashed is None or (owner := trashed["image"]["owner"]) is None or not self._registry.up:
             return
         project = await self._registry.project(owner)
-        images, size = project["images"] + 1, project["bytes"] + (trashed["image"]["size"] or 0)
+        images = project["images"] + 1
+        size = project["bytes"] + (trashed["image"]["size"] or 0)
         if any(
             most is not None and used > most
             for used, most in ((images, project["images_max"]), (size, project["bytes_max"]))
@@ -105,7 +113,9 @@ class DataHandlers:
             raise QuotaExceeded(f"project {owner} has no quota left for the image: raise it with `raftreg project set`")
 
     async def purge(self, request: web.Request) -> web.Response:
-        uuid, store, deletions = _uuid(request), self._images.store, self._blobs.deletions
+        uuid = _uuid(request)
+        store = self._images.store
+        deletions = self._blobs.deletions
         if (image := former_names.retained(store.read(), uuid)) is not None:
             with store.transaction() as txn:
                 for name in former_names.rows(txn, uuid):
@@ -127,7 +137,8 @@ class DataHandlers:
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove this zone's copies of an image that exists, whatever a rule says."""
-        operator, uuid = Request(Identity("operator", "", frozenset({"admin"}))), _uuid(request)
+        operator = Request(Identity("operator", "", frozenset({"admin"})))
+        uuid = _uuid(request)
         if self._trash.get(self._images.store.read(), uuid) is not None:
             raise NotFound(f"image {uuid} is deleted: `zonegw data deleted purge` removes its data")
         image = self._images.find_committed(operator.who, uuid)

@@ -36,7 +36,8 @@ Parsed = TypeVar("Parsed")
 
 _PAGE_IMAGES = 500
 # For pending writes and the changefeed, which a large import keeps busy.
-_SETTLE_MAX_S, _LOOK_S = 240, 0.02
+_SETTLE_MAX_S = 240
+_LOOK_S = 0.02
 # How Glance names the data of an image, and their segments in Swift.
 _OF_GLANCE = re.compile(r"(?i)([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:-\d{5})?")
 
@@ -73,9 +74,16 @@ class GlanceHandlers:
         zone: Zone,
         copies: GlanceCopies,
     ) -> None:
-        self._config, self._store, self._catalogue, self._queue = config, store, catalogue, queue
-        self._own, self._reader, self._uplink, self._reached = own, reader, uplink, reached
-        self._zone, self._copies = zone, copies
+        self._config = config
+        self._store = store
+        self._catalogue = catalogue
+        self._queue = queue
+        self._own = own
+        self._reader = reader
+        self._uplink = uplink
+        self._reached = reached
+        self._zone = zone
+        self._copies = copies
 
     def routes(self) -> list[web.RouteDef]:
         reads = (self.settle, self.unfinished, self.catalogue, self.show, self.unclaimed, self.unreadable)
@@ -114,7 +122,8 @@ class GlanceHandlers:
     async def catalogue(self, asked: _Asked) -> list[Document]:
         """`objects`: store and name of the data that the image has adopted here. `named_after_others`: the images after
         which some of these are named."""
-        read, zone = self._store.read(), self._config.zone
+        read = self._store.read()
+        zone = self._config.zone
         rows = islice(read.scan("catalogue", asked.after.bytes + b"\x00" if asked.after else b""), _PAGE_IMAGES)
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
         return [
@@ -162,7 +171,9 @@ class GlanceHandlers:
         return await for_each(self._shown, [str(uuid) for uuid in _parsed(asked.items, list[UUID])])
 
     async def _shown(self, uuid: str) -> Document:
-        read, zone, outward = self._store.read(), self._config.zone, self._config.projects.outward
+        read = self._store.read()
+        zone = self._config.zone
+        outward = self._config.projects.outward
         known = {"finished_us": findings.finished_us(read), "wrong_hashes": findings.wrong_hashes(read, uuid)}
         if (image := self._catalogue.get(read, uuid)) is None:
             return known | {"image": None, "is_deleted": self._catalogue.is_used(read, uuid)}
@@ -210,7 +221,8 @@ class GlanceHandlers:
     @in_steps(Body.DATA)
     async def upload(self, request: web.Request) -> web.Response:
         """Store a copy of an image's data; the answer is their location. The query is `Expected`."""
-        uuid, expected = str(_parsed(request.match_info["uuid"], UUID)), _parsed(dict(request.query), Expected)
+        uuid = str(_parsed(request.match_info["uuid"], UUID))
+        expected = _parsed(dict(request.query), Expected)
         try:
             return json_response(await self._copies.write(uuid, request.content.iter_any(), expected))
         except ConnectionResetError:

@@ -17,7 +17,8 @@ from zonegw.errors import BadRequest, DataUnavailable, GatewayError, Unavailable
 from zonegw.operators.app import json_response
 from zonegw.records import Image
 
-_PAGE_IMAGES, _PAGE_S = 256, 5.0
+_PAGE_IMAGES = 256
+_PAGE_S = 5.0
 # Where the formats of Nova's snapshots, other than raw, name themselves.
 _MAGIC = {"qcow2": (0, b"QFI\xfb"), "vmdk": (0, b"KDMV"), "vhdx": (0, b"vhdxfile"), "vdi": (64, b"\x7f\x10\xda\xbe")}
 
@@ -26,7 +27,9 @@ class IncompleteHandlers:
     """Handler of /data/incomplete."""
 
     def __init__(self, store: Store, catalogue: Catalogue, reader: Reader) -> None:
-        self._store, self._catalogue, self._reader = store, catalogue, reader
+        self._store = store
+        self._catalogue = catalogue
+        self._reader = reader
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/data/incomplete", self.page)]
@@ -38,7 +41,8 @@ class IncompleteHandlers:
             start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
         except ValueError:
             raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
-        read, end = self._store.committed(), time.monotonic() + _PAGE_S
+        read = self._store.committed()
+        end = time.monotonic() + _PAGE_S
         if self._catalogue.position(read) is None:
             raise Unavailable("this gateway has not copied the catalogue yet; try again when `zonegw status` is online")
         keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
@@ -54,7 +58,8 @@ class IncompleteHandlers:
         return json_response(page)
 
     async def _check(self, image: Image, page: dict[str, Any]) -> None:
-        size, is_snapshot = image["size"], completeness.is_snapshot(image)
+        size = image["size"]
+        is_snapshot = completeness.is_snapshot(image)
         find = partial(self._catalogue.get, self._store.committed())
         is_empty = completeness.is_wrongly_empty(image, size)
         why = completeness.EMPTY if is_empty else completeness.impossible_disk(image, size or 0, find)

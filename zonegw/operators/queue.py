@@ -34,7 +34,8 @@ class QueueHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        after, rows = number_of(request, "after", 0), min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
+        after = number_of(request, "after", 0)
+        rows = min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
         pending = islice(self._queue.pending(self._store.read(), after), rows)
         return json_response({"pending": [write.row() for write in pending]})
 
@@ -47,7 +48,8 @@ class QueueHandlers:
 
     async def stats(self, request: web.Request) -> web.Response:
         read = self._store.read()
-        session, oldest = self._queue.session(read), self._queue.oldest_us(read)
+        session = self._queue.session(read)
+        oldest = self._queue.oldest_us(read)
         return json_response(
             {
                 "depth": self._queue.depth(read),

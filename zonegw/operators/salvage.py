@@ -59,9 +59,11 @@ class SalvageHandlers:
         except ValueError:
             raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
         await self._store.durable()
-        read, everything = self._store.read(), request.query.get("all") == "true"
+        read = self._store.read()
+        everything = request.query.get("all") == "true"
         keys = heapq.merge(*((key[:_UUID_BYTES] for key, _ in read.scan(table, start)) for table in _BY_IMAGE))
-        images, rows = [], 0
+        images = []
+        rows = 0
         for key, _ in groupby(keys):
             uuid = str(UUID(bytes=key))
             document = self._document(read, uuid)
@@ -77,7 +79,8 @@ class SalvageHandlers:
         positions = self._catalogue.pending_positions(read, uuid, 0, self._queue.highest_position(read))
         pending = [write.row() for position in positions if (write := self._queue.get(read, position)) is not None]
         parked = list(self._queue.parked_of(read, uuid))
-        image, create = self._catalogue.get(read, uuid), self._catalogue.pending_create(read, uuid)
+        image = self._catalogue.get(read, uuid)
+        create = self._catalogue.pending_create(read, uuid)
         if create is not None and self._catalogue.has_namesake(read, uuid):
             image = create["image"]  # readers see the registry's image, which may be another tenant's
         locations = [] if image is None else image["locations"]
@@ -102,7 +105,8 @@ class SalvageHandlers:
 
     async def data(self, request: web.Request) -> web.StreamResponse:
         """The data of one of the `copies`."""
-        store, key = request.match_info["store"], request.match_info["key"]
+        store = request.match_info["store"]
+        key = request.match_info["key"]
         found = await self._own.find_in(store, key) if is_valid(key) else None
         if found is None:
             raise NotFound(f"data store {store} has no data under the key {key:.60}")

@@ -202,7 +202,8 @@ class Connection(ABC):
 
     def _refusal(self, request: Request, answer: aiohttp.ClientResponse, text: bytes) -> GatewayError:
         status, cause = self._explained(answer, " ".join(text.decode(errors="replace").split()))
-        cause, store = f"{request.method} /{request.path}: {cause}", f"store {self._name}"
+        cause = f"{request.method} /{request.path}: {cause}"
+        store = f"store {self._name}"
         if status == 404 and not request.is_write and not request.params:
             return NotFound("the image's data are gone")
         self.failed.set()

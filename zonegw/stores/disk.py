@@ -28,7 +28,8 @@ T = TypeVar("T")
 # A thread without work ends after this time. Starting one takes a tenth of a millisecond.
 _IDLE_S = 2.0
 # For all uploads of a store. Writes go to the page cache; syncs that wait together share a commit of the file system.
-_WRITE_THREADS, _SYNC_THREADS = 4, 16
+_WRITE_THREADS = 4
+_SYNC_THREADS = 16
 
 
 class DiskHangs(StoreAway):
@@ -121,7 +122,8 @@ class Disk:
 
     def __init__(self, name: str, limits: Limits, medium: str = "file system") -> None:
         self.limits = limits
-        self._name, self._medium = name, medium
+        self._name = name
+        self._medium = medium
         self._running: set[Call[Any]] = set()
         self.shared = Lane(limits.file_threads_max, self._running)
         self.writes, self.syncs = Lane(_WRITE_THREADS, self._running), Lane(_SYNC_THREADS, self._running)

@@ -34,11 +34,15 @@ class FileWriter:
     """
 
     def __init__(self, path: Path, target: Path, disk: Disk, after_write: Callable[[], None]) -> None:
-        self._path, self._target, self._disk, self._after_write = path, target, disk, after_write
+        self._path = path
+        self._target = target
+        self._disk = disk
+        self._after_write = after_write
         self._handle = -1
         # The name that the file has now.
         self._made: Path | None = None
-        self.md5, self.sha512 = Digest("md5"), Digest("sha512")
+        self.md5 = Digest("md5")
+        self.sha512 = Digest("sha512")
         self._digesting: deque[tuple[Future[None], Future[None]]] = deque()
         self._last: Call[None] | None = None
         self._syncing: Call[None] | None = None
@@ -134,7 +138,8 @@ class FileWriter:
         then()
 
     def _close(self) -> None:
-        handle, self._handle = self._handle, -1
+        handle = self._handle
+        self._handle = -1
         if handle >= 0:
             os.close(handle)
 

@@ -50,12 +50,14 @@ _PENDING_MAX_BYTES = 32 << 20
 # Other gateways change a shared directory too. Adding up its files takes at most this part of the time.
 _MEASURING_SHARE = 0.002
 # No row names the temporary file of a pack. Removing one that is in use only fails its write.
-_DRAFT, _DRAFT_MAX_S = ".draft", 86_400
+_DRAFT = ".draft"
+_DRAFT_MAX_S = 86_400
 # How a directory fails that is not mounted, or whose server restarts.
 _AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 # A deduplicating store frees space only with its next garbage collection.
-_FREEING_LOOKS, _FREEING_LOOK_S = 100, 0.1
+_FREEING_LOOKS = 100
+_FREEING_LOOK_S = 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
@@ -401,7 +403,9 @@ class FilesystemStore:
 
     def lacks_room(self) -> bool:
         """Whether uploads will soon be refused, or one was since the last call."""
-        part, refused, self._refused_bytes = self._limits.scarce_part, self._refused_bytes, 0
+        part = self._limits.scarce_part
+        refused = self._refused_bytes
+        self._refused_bytes = 0
         is_low = self.free_bytes < self._disk_reserve_bytes + part * self._disk_bytes
         return is_low or refused > 0 or self.used_bytes > (1 - part) * self.max_bytes
 
@@ -450,7 +454,8 @@ class FilesystemStore:
 
     def _remove(self, key: str) -> None:
         """Counts in its thread, because the caller may have given up."""
-        path, is_counted = self.path(key), is_own(key) and key not in self._discarding
+        path = self.path(key)
+        is_counted = is_own(key) and key not in self._discarding
         self._remove_aside(key)
         if self.is_shared:
             (self._incoming / key).unlink(missing_ok=True)
@@ -517,6 +522,7 @@ async def batches(body: AsyncIterator[bytes], size: Callable[[], int]) -> AsyncI
         total += len(piece)
         if total >= size() or len(held) >= PIECES_MAX:
             yield held
-            held, total = [], 0
+            held = []
+            total = 0
     if held:
         yield held

@@ -199,7 +199,8 @@ class Digests:
     """Size and digests of a stream. A pack or manifest has its own digests, so with such a `name` these stay empty."""
 
     def __init__(self, name: str = "") -> None:
-        self.size, self._are_needed = 0, not is_container(name)
+        self.size = 0
+        self._are_needed = not is_container(name)
         self._md5 = Digest("md5")
         self._sha512 = Digest("sha512")
 

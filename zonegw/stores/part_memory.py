@@ -81,7 +81,8 @@ class Part:
 
     def close(self) -> None:
         """Give the room back; it can be repeated."""
-        release, self._release = self._release, None
+        release = self._release
+        self._release = None
         if release is None:
             return
         if self._directory is None:

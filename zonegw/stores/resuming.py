@@ -11,7 +11,8 @@ async def resumed(
 ) -> AsyncGenerator[bytes]:
     """The data from `start` up to `end`; `read(offset)` yields them from an offset on. It may fail `failures_max` times
     in a row without progress. Failures before the first piece are not retried here, but by the connection."""
-    at, failures = start, 0
+    at = start
+    failures = 0
     while at < end:
         before = at
         try:

@@ -44,7 +44,9 @@ class Retries:
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        self._limits, self._clock, self._sleep = limits, clock, sleep
+        self._limits = limits
+        self._clock = clock
+        self._sleep = sleep
         self._is_down = True
 
     async def run(
@@ -56,8 +58,11 @@ class Retries:
         is_repeatable: Callable[[], bool] = lambda: True,
     ) -> T:
         """The result of `attempt`, which is repeated while it raises Temporary. Raises its last error."""
-        first_s, left = self._limits.store_retry_delay_s, attempts or self._limits.store_attempts_max
-        delays, deadline, unanswered = Backoff(first_s, first_s * _DELAY_GROWTH_MAX), float("inf"), 0
+        first_s = self._limits.store_retry_delay_s
+        left = attempts or self._limits.store_attempts_max
+        delays = Backoff(first_s, first_s * _DELAY_GROWTH_MAX)
+        deadline = float("inf")
+        unanswered = 0
         while True:
             try:
                 result = await attempt()

@@ -30,7 +30,8 @@ from zonegw.stores.s3_versions import why_kept
 from zonegw.stores.sending import PIECE_BYTES, Body, Pieces
 
 # S3's bounds for every part but the last.
-PART_MIN_BYTES, PART_MAX_BYTES = 5 * MIB, 5 * GIB
+PART_MIN_BYTES = 5 * MIB
+PART_MAX_BYTES = 5 * GIB
 # Names in one page of a list: S3 returns no more.
 PAGE_NAMES = 1000
 # Of each request of a check, so that the status soon has the reason of a failure.
@@ -156,7 +157,8 @@ class S3Store:
         return self._s3.read(key, start, end)
 
     async def glance_names(self, url: str) -> list[str]:
-        found, config = re.fullmatch(r"s3(?:\+https?)?://(.+)/([^/]+)/([^/]+)", url), self._config
+        found = re.fullmatch(r"s3(?:\+https?)?://(.+)/([^/]+)/([^/]+)", url)
+        config = self._config
         if found is None or found[2] != config.bucket or not is_plain(found[3]):
             return []
         service = f"{config.bucket}.{found[1]}" if config.virtual_hosted else found[1]
@@ -177,7 +179,8 @@ class S3Store:
             with self._s3.translated():
                 for row in page.iterfind("{*}Contents"):
                     name = row.findtext("{*}Key", "")
-                    size, modified_s = int(row.findtext("{*}Size", "")), unix_time(row.findtext("{*}LastModified", ""))
+                    size = int(row.findtext("{*}Size", ""))
+                    modified_s = unix_time(row.findtext("{*}LastModified", ""))
                     yield unquote_plus(name) if is_quoted else name, size, modified_s
             if page.findtext("{*}IsTruncated") != "true":
                 return
@@ -206,7 +209,8 @@ class S3Store:
     async def check(self) -> None:
         """Raises the error that an upload, a download or a delete would meet: it sends each of their requests, for a
         tiny object. It deletes first, so that nothing piles up in a bucket that refuses deletes."""
-        key, attempts = self._probe, CHECK_ATTEMPTS
+        key = self._probe
+        attempts = CHECK_ATTEMPTS
         await self.delete(key, attempts)
         await self.size(key)
         upload, understood = await self._begin(key, attempts)

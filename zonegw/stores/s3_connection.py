@@ -58,14 +58,17 @@ class S3Connection(Connection):
             return found
 
     async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
-        config, endpoint, credentials = self._config, URL(self._config.endpoint), {}
+        config = self._config
+        endpoint = URL(self._config.endpoint)
+        credentials = {}
         bucket = endpoint.path.rstrip("/") + ("" if config.virtual_hosted else f"/{config.bucket}")
         if request.is_write:  # aiohttp would add this header after the signature
             request = replace(request, headers={"Content-Type": "application/octet-stream", **(request.headers or {})})
         if config.access_key:
             path = f"{bucket}/{request.path}" if request.path else bucket or "/"
             sha256 = (request.headers or {}).get(SHA256) or hashlib.sha256(request.data or b"").hexdigest()
-            host, now = endpoint.host_port_subcomponent or "", datetime.now(UTC)
+            host = endpoint.host_port_subcomponent or ""
+            now = datetime.now(UTC)
             credentials = signed(request.method, host, path, request.query, config, now, sha256, request.headers)
         base = f"{endpoint.origin()}{quote(bucket)}"
         answer = await self._send(request, base, credentials, proxy=proxy_for(endpoint))

@@ -134,7 +134,8 @@ class Pieces:
         while wanted and await self.more(or_pause=until_pause):
             if not self._held:
                 return
-            piece, self._held = self._held[:wanted], self._held[wanted:]
+            piece = self._held[:wanted]
+            self._held = self._held[wanted:]
             wanted -= len(piece)
             self._taken += len(piece)
             if self._taken == self._size:

@@ -11,13 +11,15 @@ _ZEROS = memoryview(bytes(BLOCK_BYTES))
 # What one call of writev takes.
 _BUFFERS_MAX = 1024
 # Guests' file systems allocate pages. Fewer zeros than a gap are not worth a further request.
-_PAGE, _GAP_MIN_BYTES = bytes(4096), 16 << 10
+_PAGE = bytes(4096)
+_GAP_MIN_BYTES = 16 << 10
 
 
 def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
     """Start and end within `piece` of the parts outside of which it is zeros. It lies at `offset` of its image."""
     runs: list[tuple[int, int]] = []
-    start, size = 0, len(piece)
+    start = 0
+    size = len(piece)
     while start < size:
         end = min(size, start + len(_PAGE) - (offset + start) % len(_PAGE))
         if not piece.startswith(_PAGE[: end - start], start):
@@ -35,7 +37,8 @@ def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
 
 def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:
     """Append to a file whose position is its end. Raises OSError."""
-    end, is_hole = os.lseek(handle, 0, os.SEEK_CUR), False
+    end = os.lseek(handle, 0, os.SEEK_CUR)
+    is_hole = False
     for is_hole, run in groupby(_blocks(pieces, end), itemgetter(0)):
         blocks = [block for _, block in run]
         end += sum(map(len, blocks))
@@ -51,7 +54,8 @@ def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:
 def _blocks(pieces: Iterable[bytes], offset: int) -> Iterator[tuple[bool, memoryview]]:
     """The pieces, cut where the file's blocks end, and whether each part is zeros."""
     for piece in pieces:
-        view, start = memoryview(piece), 0
+        view = memoryview(piece)
+        start = 0
         while block := view[start : start + BLOCK_BYTES - (offset + start) % BLOCK_BYTES]:
             yield piece.startswith(_ZEROS[: len(block)], start), block
             start += len(block)

@@ -94,7 +94,8 @@ class SwiftStore:
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        limits, digests = self._limits, Digests(key)
+        limits = self._limits
+        digests = Digests(key)
         segment_bytes = max(limits.swift_segment_bytes, -(-(size or 0) // limits.swift_segments_max))
         if segment_bytes > max(limits.swift_segment_bytes, SEGMENT_MAX_BYTES):
             raise self._too_large()
@@ -117,10 +118,12 @@ class SwiftStore:
         self, container: str, name: str, pieces: Pieces, most: int, until_pause: bool = False
     ) -> dict[str, Any]:
         """Write up to `most` bytes as one object; returns its entry for a manifest."""
-        size, waits = pieces.left(most), (self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
+        size = pieces.left(most)
+        waits = (self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         if size <= KEPT_MAX_BYTES:
             with await new_part(self._memory, pieces.next(size), size, "md5") as part:
-                size, md5 = part.size, part.digest("md5").hex()
+                size = part.size
+                md5 = part.digest("md5").hex()
                 headers = _OCTETS | {"Content-Length": str(size), "ETag": md5}
                 found = await self._create(container, name, headers, Body(part, *waits))
         else:
@@ -128,7 +131,8 @@ class SwiftStore:
             headers = _OCTETS | ({"Content-Length": str(size)} if pieces.announced else {})
             stream = digests.passing(pieces.next(size, until_pause=until_pause))
             found = await self._create(container, name, headers, Body(stream, *waits))
-            size, md5 = digests.size, digests.md5
+            size = digests.size
+            md5 = digests.md5
         if found != md5:
             raise DataUnavailable(
                 f"store {self.name} stored other data than were sent (md5 {found}): they are discarded"
@@ -144,7 +148,8 @@ class SwiftStore:
             may_be_short = len(rows) < self._limits.swift_segments_max // 2
             rows.append(await self._put(self._segments, _segment(key, len(rows)), pieces, segment_bytes, may_be_short))
         await pieces.check_end()
-        manifest, params = json.dumps(rows).encode(), {"multipart-manifest": "put"}
+        manifest = json.dumps(rows).encode()
+        params = {"multipart-manifest": "put"}
         found = await self._create(*self._place(key), _OCTETS, params=params, data=manifest)
         as_plain_object = hashlib.md5(manifest, usedforsecurity=False).hexdigest()
         if found == as_plain_object and await self.size(key) != sum(row["size_bytes"] for row in rows):

@@ -60,7 +60,8 @@ class V1:
         headers = {"X-Auth-User": config.user, "X-Auth-Key": secret(config.password_file)}
         async with http.get(config.auth_url, headers=headers, allow_redirects=False) as answer:
             _check(answer, "the login")
-            url, token = answer.headers.get("X-Storage-Url"), answer.headers.get("X-Auth-Token")
+            url = answer.headers.get("X-Storage-Url")
+            token = answer.headers.get("X-Auth-Token")
             if url is None or token is None:
                 raise DataUnavailable(REFUSED, cause=f"{config.auth_url} sent no X-Storage-Url and X-Auth-Token")
             left = answer.headers.get("X-Auth-Token-Expires", "")

@@ -51,7 +51,8 @@ class SwiftConnection(Connection):
 
     def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
         """The transaction ID helps to find the request in Swift's logs."""
-        answered, transaction = f"{answer.status} {text}".strip(), answer.headers.get("X-Trans-Id", "unknown")
+        answered = f"{answer.status} {text}".strip()
+        transaction = answer.headers.get("X-Trans-Id", "unknown")
         status = 503 if answer.status == 422 else answer.status  # the data were damaged on their way
         return status, f"Swift answered {answered} (transaction {transaction})"
 

@@ -114,7 +114,8 @@ class Batches:
 
     def check_sendable(self, row: PendingWriteRow) -> None:
         """Raises anything for a pending write that can't be read or sent."""
-        write, read = PendingWrite(**row), self._store.read()
+        write = PendingWrite(**row)
+        read = self._store.read()
         if write.sequence is None:
             pack(self._final(read, self._queue.session(read) or Session("", 0), write))
 

@@ -37,7 +37,8 @@ IMAGES_MIN = 10_000
 # Of records that are sorted in memory; those of about 15,000 images.
 RUN_BYTES = 32 << 20
 # What is done between two turns of other tasks: some milliseconds, also in a group.
-STEP_IMAGES, STEP_ROWS = 200, 2000
+STEP_IMAGES = 200
+STEP_ROWS = 2000
 
 _ROW = b"feed.copy"
 _TABLES = ("listing", "numbers", "catalogue")
@@ -108,14 +109,13 @@ class BulkCopy:
         self, db: Database, reads: BulkReads, intake: Intake, data: DataLifecycle, on_failure: OnFailure
     ) -> None:
         self._on_failure = on_failure
-        self._store, self._catalogue, self._reads, self._intake, self._data = (
-            db.store,
-            db.catalogue,
-            reads,
-            intake,
-            data,
-        )
-        self._zone, self._directory = db.config.zone, db.config.data_dir / "bulk-copy"
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._reads = reads
+        self._intake = intake
+        self._data = data
+        self._zone = db.config.zone
+        self._directory = db.config.data_dir / "bulk-copy"
 
     def suits(self, images: int) -> bool:
         """Whether the catalogue is empty, and so many images are worth a copy."""
@@ -189,12 +189,15 @@ class BulkCopy:
                     progress.after, progress.runs = batch.next, progress.runs + 1
                     progress.spooled_bytes += size
                     await self._save(progress)
-                    run, size = ([], [], []), 0
+                    run = ([], [], [])
+                    size = 0
 
     def _records(self, images: list[msgspec.Raw], progress: _Progress) -> tuple[list[bytes], ...]:
         """The records for each of _TABLES."""
         entries: list[bytes] = []
-        numbers, rows, zone = [], [], self._zone
+        numbers = []
+        rows = []
+        zone = self._zone
         row_start = pack([progress.feed_pass, None])[:-1]
         for encoded in map(bytes, images):
             image: Image = unpack(encoded)
@@ -212,7 +215,8 @@ class BulkCopy:
 
     async def _write(self, progress: _Progress, table: str) -> None:
         spool = Spool(self._directory / progress.spool, table)
-        merged, written = spool.merged(progress.runs), progress.last and progress.last + b"\xff"
+        merged = spool.merged(progress.runs)
+        written = progress.last and progress.last + b"\xff"
         while (records := await asyncio.to_thread(next, merged, None)) is not None:
             for first in range(bisect_right(records, written), len(records), STEP_ROWS):
                 step = records[first : first + STEP_ROWS]
@@ -227,13 +231,16 @@ class BulkCopy:
                     progress.written_bytes += sum(map(len, step))
                     progress.save(txn)
                 await self._store.pause()
-        progress.tables, progress.last = progress.tables + 1, b""
+        progress.tables = progress.tables + 1
+        progress.last = b""
         await self._save(progress)
         await asyncio.to_thread(spool.remove, progress.runs)
 
     def _write_images(self, txn: Txn, records: list[bytes]) -> None:
         rows: dict[bytes, bytes] = {}
-        shares, known, here = [], [], []
+        shares = []
+        known = []
+        here = []
         for record in records:
             key, _, is_here, share = _HEAD.unpack_from(record)
             # This zone has created it meanwhile, or it came twice, because its import was undone and repeated.

@@ -57,7 +57,8 @@ class BulkReads:
     """All calls raise RegistryAway and RegistryRefused."""
 
     def __init__(self, client: Client, translated: Callable[[], AbstractContextManager[None]]) -> None:
-        self._client, self._translated = client, translated
+        self._client = client
+        self._translated = translated
         self._source: Endpoint | None = None
         self._batch_size = BatchSize(_BATCH_ROWS_MAX, client.paths)
         self._page_size = BatchSize(_PAGE_ROWS_MAX, client.paths)

@@ -24,7 +24,10 @@ class CatchUp:
     def __init__(
         self, store: Store, catalogue: Catalogue, uplink: Uplink, intake: Intake, missing: Callable[[Txn, Image], None]
     ) -> None:
-        self._store, self._catalogue, self._uplink, self._intake = store, catalogue, uplink, intake
+        self._store = store
+        self._catalogue = catalogue
+        self._uplink = uplink
+        self._intake = intake
         self._missing = missing
 
     async def run(self, on_failure: OnFailure) -> Position | None:
@@ -35,7 +38,8 @@ class CatchUp:
             return None
         if any(row["source"] == REGISTRY for row in self._intake.quarantine.listed(read)):
             return None  # only a bootstrap finds out whether an image that is set aside still exists
-        start, after = None, 0
+        start = None
+        after = 0
         try:
             async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as coming:
                 async for batch in coming:
@@ -55,7 +59,8 @@ class CatchUp:
             self._intake.images(images, batch.start[1])
             live.update(u64(image["number"]) for image in images)
             await self._store.pause()
-        start, end = u64(after + 1), None if batch.next is None else u64(batch.next + 1)
+        start = u64(after + 1)
+        end = None if batch.next is None else u64(batch.next + 1)
         while rows := list(islice(self._store.read().scan("numbers", start, end), bulk_copy.STEP_IMAGES)):
             self._forget([(int.from_bytes(number), key) for number, key in rows if number not in live])
             start = rows[-1][0] + b"\x00"
@@ -63,7 +68,8 @@ class CatchUp:
 
     async def _ask_for_overlaid(self) -> None:
         """An image that a pending write hides is not in the table of numbers."""
-        store, after = self._store, b""
+        store = self._store
+        after = b""
         while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):
             if images := [image for key, _ in rows if (image := self._catalogue.intact_copy(store.read(), key))]:
                 statuses = await self._uplink.deletion_status(

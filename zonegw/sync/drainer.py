@@ -93,10 +93,19 @@ class Drainer:
         own: OwnChanges,
         pauses: Pauses,
     ) -> None:
-        self._store, self._queue, self._ids, self._catalogue = db.store, db.queue, db.ids, db.catalogue
-        self._quarantine, self._limits = db.quarantine, db.config.limits
-        self._link, self._sessions, self._data, self._own, self._pauses = link, sessions, data, own, pauses
-        self._metrics, self._acks = metrics, metrics.drained.labels("acked")
+        self._store = db.store
+        self._queue = db.queue
+        self._ids = db.ids
+        self._catalogue = db.catalogue
+        self._quarantine = db.quarantine
+        self._limits = db.config.limits
+        self._link = link
+        self._sessions = sessions
+        self._data = data
+        self._own = own
+        self._pauses = pauses
+        self._metrics = metrics
+        self._acks = metrics.drained.labels("acked")
         self._batches = Batches(db, self._may_be_followed)
         self._in_flight = InFlight(self._limits, link.paths)
         self._wake = asyncio.Event()
@@ -342,7 +351,8 @@ class Drainer:
             raise RegistryAway(f"the registry began epoch {session.epoch} while position {write.position} was sent")
         if applied or isinstance(problem, AnswerUnreadable):
             self._count_unreadable(write, problem)
-        parking, outcome = self._sessions.parking, "was applied or refused" if applied else "was not applied"
+        parking = self._sessions.parking
+        outcome = "was applied or refused" if applied else "was not applied"
         reason: Refusal = {"code": "answer_unreadable", "message": f"the write {outcome}: {problem}"}
         if isinstance(problem, RegistryRefused) and not applied:
             reason = {"code": problem.code, "message": problem.message}
@@ -396,7 +406,8 @@ class Drainer:
         for first in range(0, len(applied), rows):
             if first:
                 await self._pauses.pause()
-            some, before = applied[first : first + rows], (session.acked_sequence, session.acked_hash)
+            some = applied[first : first + rows]
+            before = (session.acked_sequence, session.acked_hash)
             try:
                 with self._store.transaction() as txn:
                     self._acked(txn, session, some, self._own)
@@ -555,7 +566,8 @@ def _came_early(results: list[OperationResult]) -> bool:
 
 def _refusal(error: Refusal) -> GatewayError:
     """The registry's refusal as the error that the client gets."""
-    code, message = error["code"], error["message"]
+    code = error["code"]
+    message = error["message"]
     if code in ("image_not_found", "image_deleted"):
         return NotFound(message)
     if code in ("protected", "forbidden"):

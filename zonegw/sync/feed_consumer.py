@@ -67,14 +67,20 @@ class FeedConsumer:
         pauses: Pauses,
         learning: Learning,
     ) -> None:
-        self._store, self._catalogue, self._limits, self._state = (
-            db.store,
-            db.catalogue,
-            db.config.limits,
-            db.feed_state,
-        )
-        self._source, self._session, self._data, self._zones, self._tenants = source, session, data, zones, tenants
-        self._intake, self._history, self._own, self._pauses, self._learning = intake, history, own, pauses, learning
+        self._store = db.store
+        self._catalogue = db.catalogue
+        self._limits = db.config.limits
+        self._state = db.feed_state
+        self._source = source
+        self._session = session
+        self._data = data
+        self._zones = zones
+        self._tenants = tenants
+        self._intake = intake
+        self._history = history
+        self._own = own
+        self._pauses = pauses
+        self._learning = learning
         self._copy = BulkCopy(db, source.bulk, intake, data, self._wait_to_resume)
         self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
         self._clock = clock = age_now if db.clock is time.monotonic else db.clock
@@ -329,7 +335,8 @@ class FeedConsumer:
             self._apply(message)
         self._last_contact.save(self._state.complete_to)
         if message["type"] == "heartbeat":
-            self._state.is_current, self.last_error = True, None
+            self._state.is_current = True
+            self.last_error = None
             self._backoff.reset()
 
     def _apply(self, message: FeedMessage) -> None:

@@ -14,7 +14,8 @@ from zonegw.sync.learning import FindOwners, LearnProjects, OwnsNothing
 
 # Enough for some hundred thousand images. Clients and balancers hardly wait longer.
 _WAIT_MAX_S = 120.0
-_LOOK_MIN_S, _LOOK_MAX_S = 0.02, 0.25
+_LOOK_MIN_S = 0.02
+_LOOK_MAX_S = 0.25
 # Then the leader is asked again whether the link is still up.
 _LOOKS = 8
 # A read must not hang with the disk.
@@ -25,7 +26,9 @@ class HeldProjects:
     """`take` takes a step on this gateway's `store`, and `ask` has the present leader take it."""
 
     def __init__(self, store: Store, take: Ask, ask: Ask) -> None:
-        self._store, self._take, self._ask = store, take, ask
+        self._store = store
+        self._take = take
+        self._ask = ask
 
     async def note(self, project: str) -> None:
         """Have the project learnt, without waiting for its images. If that fails, its next request tries again."""
@@ -36,8 +39,10 @@ class HeldProjects:
 
     async def require(self, projects: list[str]) -> None:
         """Wait until readers see all images of the projects. Raises Degraded, Unavailable, StorageFull."""
-        now, backoff = asyncio.get_running_loop().time, Backoff(_LOOK_MIN_S, _LOOK_MAX_S)
-        end, looks = now() + _WAIT_MAX_S, 0
+        now = asyncio.get_running_loop().time
+        backoff = Backoff(_LOOK_MIN_S, _LOOK_MAX_S)
+        end = now() + _WAIT_MAX_S
+        looks = 0
         while lacking := self._lacking(projects):
             if looks % _LOOKS == 0 and not await self._step(LearnProjects(lacking)):
                 raise Degraded(

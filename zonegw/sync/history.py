@@ -24,7 +24,8 @@ _ADVICE = (
     "the disks of its peers were put back to an older state, or it began anew: stop all peers and run `raftreg recover "
     "--from-survivor DIR` for the newest; then the zones send again what is missing"
 )
-_KEY, _CLUSTER_KEY = b"history_lost", b"history_cluster"
+_KEY = b"history_lost"
+_CLUSTER_KEY = b"history_cluster"
 
 
 class Link(Protocol):
@@ -41,7 +42,10 @@ class History:
     def __init__(
         self, store: Store, catalogue: Catalogue, link: Link, *, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._store, self._catalogue, self._link, self._clock = store, catalogue, link, clock
+        self._store = store
+        self._catalogue = catalogue
+        self._link = link
+        self._clock = clock
         lost = store.read().row("meta", _KEY)
         self._lost: Position | None = None if lost is None else (lost[0], lost[1])
         self._seen = self.position(), clock()
@@ -70,7 +74,8 @@ class History:
 
     def _is_stranger(self, epoch: int) -> bool:
         """Whether the cluster that has answered is another one than before. In a later epoch it may be."""
-        known, found = self._cluster, self._link.cluster_id
+        known = self._cluster
+        found = self._link.cluster_id
         if found is not None and (known is None or epoch > known[0]):
             self._cluster = known = epoch, found
             self._store.when_ready(lambda: self._save(_CLUSTER_KEY, known))

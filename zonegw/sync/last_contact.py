@@ -28,7 +28,9 @@ class LastContact:
     """Times are those of `clock`. A restart took as long as the most that any of the `lasting` clocks shows."""
 
     def __init__(self, store: Store, clock: Callable[[], float], lasting: Callable[[], dict[str, float]]) -> None:
-        self._store, self._clock, self._lasting = store, clock, lasting
+        self._store = store
+        self._clock = clock
+        self._lasting = lasting
         self._saved: float | None = None
         self._recalled: float | None = None
         with suppress(DamagedRow, TypeError):
@@ -46,6 +48,7 @@ class LastContact:
         if complete_to is None or (self._saved is not None and complete_to - self._saved <= every_s):
             return
         self._saved = complete_to
-        clocks, age_s = self._lasting(), self._clock() - complete_to
+        clocks = self._lasting()
+        age_s = self._clock() - complete_to
         with suppress(StorageFull), self._store.transaction() as txn:
             txn.put_row("meta", _KEY, {name: now - age_s for name, now in clocks.items()})

@@ -53,7 +53,11 @@ class Learning:
     """`is_on` and the filter change in `decide` and `read_some` only, while the changefeed is closed."""
 
     def __init__(self, config: Config, store: Store, uplink: Uplink, intake: Intake, tenants: TenantSet) -> None:
-        self._config, self._store, self._uplink, self._intake, self._tenants = config, store, uplink, intake, tenants
+        self._config = config
+        self._store = store
+        self._uplink = uplink
+        self._intake = intake
+        self._tenants = tenants
         self.is_on = config.learn_tenants and learnt.is_partial(store.read())
         found = learnt.projects(store.read())
         self._followed = frozenset(project for project, is_held in found.items() if is_held)
@@ -93,7 +97,8 @@ class Learning:
 
     def _follow_new(self) -> None:
         self._parts.extendleft(part for project in self._new for part in _parts_of(project))
-        self._followed, self._new = self._followed.union(self._new), []
+        self._followed = self._followed.union(self._new)
+        self._new = []
         if self._config.learn_tenants:
             self._uplink.want(self._followed if self.is_on else None)
 

@@ -163,7 +163,9 @@ class OwnChanges:
 
 def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Position) -> ImageChange | None:
     """The change as the feed would have it. None if the answer doesn't tell: a repeated one has the present image."""
-    number, version, op = ok.get("number"), ok.get("version"), write.command["op"]
+    number = ok.get("number")
+    version = ok.get("version")
+    op = write.command["op"]
     if number is None or version is None:
         return None
     change: ImageChange = {

@@ -18,7 +18,8 @@ class Pauses:
     """Call `pause` between two steps."""
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
-        self._store, self._clock = store, clock
+        self._store = store
+        self._clock = clock
         self._due = float("-inf")
 
     async def pause(self) -> None:

@@ -95,14 +95,17 @@ class Retries:
         """
         self.queue.check_room(txn, len(rows))
         was = rows[0]["write"]["uuid"]
-        registered, create = self.catalogue.registered(txn, uuid), self.catalogue.pending_create(txn, uuid)
-        epoch, now_us = self.catalogue.epoch(txn), self.catalogue.now_us()
+        registered = self.catalogue.registered(txn, uuid)
+        create = self.catalogue.pending_create(txn, uuid)
+        epoch = self.catalogue.epoch(txn)
+        now_us = self.catalogue.now_us()
         patches: list[Patch] = []
         own_versions: list[int] = []
         for row in rows:
             write = PendingWrite(**row["write"])
             self.queue.unpark(txn, write)
-            command, base_epoch = write.command, epoch
+            command = write.command
+            base_epoch = epoch
             if command["op"] == "create_image":
                 if registered is not None:
                     continue
@@ -202,7 +205,8 @@ class Retries:
     def _take(self, job: RetryJob, row: ParkedRow) -> None:
         """Requeue this write, if it is due, with its dependents and what else of its image is due, so that the drainer
         takes them for successive changes. Behind newer writes they would replace the values of these."""
-        write, read = row["write"], self.store.read()
+        write = row["write"]
+        read = self.store.read()
         if self._is_due(read, job, row):
             if self.names_another(read, row) or not self.catalogue.is_settled(read, write["uuid"]):
                 job["left"] += 1
@@ -264,7 +268,8 @@ class Retries:
             return registered is not None and not overlay.same_create(overlay.initial(command), registered)
         if registered is None and row["behind"] is not None:
             return True  # the create before it was set aside as damaged
-        create, number = self.catalogue.pending_create(txn, row["write"]["uuid"]), command["image"].get("number")
+        create = self.catalogue.pending_create(txn, row["write"]["uuid"])
+        number = command["image"].get("number")
         image = registered or (create and create["image"])
         if image is None:
             return False
@@ -313,7 +318,8 @@ def _renewed(command: UpdateImage | DeleteImage, uuid: str, image: Image | None)
 def _keep_base(row: ParkedRow, command: UpdateImage | DeleteImage, registered: Image | None) -> list[int]:
     """Give an update its earlier base version, or the one with which it was reported as a conflict. Returns the version
     that the update made, if it was applied and its answer was lost."""
-    write, reason = row["write"], row["reason"]
+    write = row["write"]
+    reason = row["reason"]
     before = write["command"]
     if command["op"] != "update_image" or before["op"] != "update_image" or "base_version" not in before:
         return []

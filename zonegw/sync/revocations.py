@@ -23,7 +23,10 @@ class Revocations:
     force when the constructor returns."""
 
     def __init__(self, store: Store, uplink: Uplink, holder: Holder, limits: Limits) -> None:
-        self._store, self._uplink, self._holder, self._limits = store, uplink, holder, limits
+        self._store = store
+        self._uplink = uplink
+        self._holder = holder
+        self._limits = limits
         self._changed = asyncio.Event()
         self._lost: dict[Revocation, str] = {}
         uplink.on_revocation(self._changed.set)

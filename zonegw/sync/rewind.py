@@ -34,7 +34,8 @@ logger = logging.getLogger(__name__)
 
 # Rewinds that the status lists.
 REOFFERS_MAX = 100
-_STATE, _REOFFERS = b"rewind", b"reoffers"
+_STATE = b"rewind"
+_REOFFERS = b"reoffers"
 
 
 class RewindState(TypedDict):
@@ -71,7 +72,8 @@ class Rewind:
 
     def begin(self, txn: Txn, session: Session, answer: HandshakeAnswer) -> None:
         """Reset `session` to the handshake's `answer`, unless the registry lacks nothing."""
-        last, follows = answer["last_sequence"], answer["follows"]
+        last = answer["last_sequence"]
+        follows = answer["follows"]
         unfinished: RewindState | None = txn.row("meta", _STATE)
         state: RewindState = {
             "epoch": answer["epoch"],
@@ -146,7 +148,8 @@ class Rewind:
 
     def _put_back(self, txn: Txn, row: PendingWriteRow, ack: Ack) -> None:
         write = PendingWrite(**row)
-        number, command = ack["number"], write.command
+        number = ack["number"]
+        command = write.command
         if command["op"] != "create_image":
             command["image"] = {"number": number, "uuid": write.uuid}
         else:

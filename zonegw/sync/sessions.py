@@ -48,8 +48,14 @@ class Sessions:
     """The sessions of one gateway, one after the other."""
 
     def __init__(self, db: Database, history: History, link: Link, new_uuid: Callable[[], UUID]) -> None:
-        self._store, self._queue, self._ids, self._config, self._clock = db.store, db.queue, db.ids, db.config, db.clock
-        self._history, self._link, self._new_uuid = history, link, new_uuid
+        self._store = db.store
+        self._queue = db.queue
+        self._ids = db.ids
+        self._config = db.config
+        self._clock = db.clock
+        self._history = history
+        self._link = link
+        self._new_uuid = new_uuid
         self._opened = False
         self._grant_at = 0.0
         # Operations that may be unanswered; 0 if the registry takes one batch at a time.
@@ -194,7 +200,8 @@ class Sessions:
         depend on the length of the queue."""
         session = self._session()
         with self._store.transaction() as txn:
-            lost_ids, pending = self._ids.seal(txn, reason), self._queue.depth(txn)
+            lost_ids = self._ids.seal(txn, reason)
+            pending = self._queue.depth(txn)
             self.parking.lose(txn, {"code": "session_lost", "message": reason, "session": session.uuid})
             losses: list[SessionLoss] = txn.row("meta", b"losses") or []
             losses.append(

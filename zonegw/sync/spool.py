@@ -27,14 +27,16 @@ class Spool:
     """The runs with one `name` in `directory`, numbered from 0. All methods block."""
 
     def __init__(self, directory: Path, name: str) -> None:
-        self._directory, self._name = directory, name
+        self._directory = directory
+        self._name = name
         self._decompress = zstandard.ZstdDecompressor().decompress
 
     def write(self, run: int, records: list[bytes]) -> None:
         """Sort the records, and store them durably. Raises StorageFull."""
         records.sort()
         compress = zstandard.ZstdCompressor(level=1, write_checksum=True).compress
-        ends, first = list(accumulate(map(len, records), initial=0)), 0
+        ends = list(accumulate(map(len, records), initial=0))
+        first = 0
         try:
             with self._file(run).open("wb") as file:
                 while first < len(records):

@@ -45,15 +45,22 @@ class Sync(Subsystem):
         metrics: GatewayMetrics,
         new_uuid: Callable[[], UUID],
     ) -> None:
-        config, store, catalogue, queue, limits = db.config, db.store, db.catalogue, db.queue, db.config.limits
-        self._db, self.uplink, self._holder = db, uplink, holder
+        config = db.config
+        store = db.store
+        catalogue = db.catalogue
+        queue = db.queue
+        limits = db.config.limits
+        self._db = db
+        self.uplink = uplink
+        self._holder = holder
         self.zones = Zones(store, uplink, limits, config.gateway)
         uplink.expect_zones(self.zones.count())
         self.retirement = Retirement(store, uplink, limits, db.now_us)
         self.revocations = Revocations(store, uplink, holder, limits) if holder else None
         self._link_monitor = LinkMonitor(db, uplink, blobs.machine.link.client)
         self.level = level.Keeper(store, uplink)
-        history, pauses = History(store, catalogue, uplink, clock=db.clock), Pauses(store, db.clock)
+        history = History(store, catalogue, uplink, clock=db.clock)
+        pauses = Pauses(store, db.clock)
         uplink.on_position(history.compare)
         self.sessions = Sessions(db, history, uplink, new_uuid)
         self.intake = Intake(store, catalogue, data, db.quarantine, limits)
@@ -69,7 +76,8 @@ class Sync(Subsystem):
         )
 
     def tasks(self) -> Tasks:
-        db, tasks = self._db, Tasks({"bulk copy": self.feed.remove_copied_files})
+        db = self._db
+        tasks = Tasks({"bulk copy": self.feed.remove_copied_files})
         if self.revocations is not None and (holder := self._holder) is not None:
             tasks["renewal"] = partial(holder.run, partial(renewed_certificate, db.config, holder))
             tasks |= db.writers(
@@ -96,14 +104,16 @@ class Sync(Subsystem):
         }
 
     def problems(self) -> Problems:
-        holder, revocations = self._holder, self.revocations
+        holder = self._holder
+        revocations = self.revocations
         return {
             "certificate": holder.problem() if holder else None,
             "revocations": revocations.problem if revocations else None,
         }
 
     def zone_problems(self) -> Problems:
-        drain, feed = self.drainer.last_error, self.feed.last_error
+        drain = self.drainer.last_error
+        feed = self.feed.last_error
         return {
             "uplink": self.uplink.last_error,
             "drain": drain,

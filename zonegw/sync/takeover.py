@@ -46,7 +46,9 @@ class Takeover:
     """Each call can be repeated, and returns one result for each item. All raise RegistryAway, RegistryRefused."""
 
     def __init__(self, client: Client, zone: str, translated: Callable[[], AbstractContextManager[None]]) -> None:
-        self._client, self._zone, self._translated = client, zone, translated
+        self._client = client
+        self._zone = zone
+        self._translated = translated
 
     async def put(self, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
         """Create, update or merge images. An item is {"image": record, "mark": a digest of it}."""

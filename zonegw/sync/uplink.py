@@ -79,7 +79,8 @@ StatusSource = Callable[[], dict[str, Any]]
 
 def _registry_client(config: Config, holder: Holder | None) -> Client:
     """The client for the registry that `config` names."""
-    tls, limits = config.tls, config.limits
+    tls = config.tls
+    limits = config.limits
     context = (holder or Holder(tls)).api_client_context() if tls else None
     # Without TLS, which is possible on loopback only, the registry takes the names from headers.
     names = {wire.HEADER_ZONE: config.zone, wire.HEADER_GATEWAY: config.gateway}
@@ -148,7 +149,8 @@ class Uplink:
         self._has_relays = False
         self._start_at: float | None = float("-inf") if was_up else None
         self._knocking = asyncio.Lock()
-        self._slack_s, self._pause_s = 0, 0.0
+        self._slack_s = 0
+        self._pause_s = 0.0
         # The feature level in force; 0 until the first heartbeat.
         self.level = 0
         # That of the latest position.
@@ -271,7 +273,8 @@ class Uplink:
 
     async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
-            zone, gateway = self._config.zone, self._config.gateway
+            zone = self._config.zone
+            gateway = self._config.gateway
             if not self._registered:
                 if not self._slack_s:  # the next request registers it too, and a crowd should need few commits
                     await self._client.register_zone(zone)
@@ -285,7 +288,9 @@ class Uplink:
     ) -> Position | None:
         """Renew the lease. Returns up to where the peer that answers has changes, at least, if it can tell. That is the
         leader, unless the heartbeat `is_regular`."""
-        asked, zone, gateway = age_now(), self._config.zone, self._config.gateway
+        asked = age_now()
+        zone = self._config.zone
+        gateway = self._config.gateway
         # After a failure the leader decides whether the link is down. But it can't take all zones of a lost follower.
         relay = is_regular and self._has_relays and (self._failures == 0 or self._slack_s > 0)
         lease = await self._client.heartbeat(
@@ -304,7 +309,8 @@ class Uplink:
         state = lease["state"]
         if state is None:
             return None
-        position, self.cluster_id = (state["epoch"], state["revision"]), state.get("cluster_id")
+        position = (state["epoch"], state["revision"])
+        self.cluster_id = state.get("cluster_id")
         for listener in self._on_position:
             listener(position, age_now() - asked + state["staleness_s"])
         return position

@@ -131,7 +131,8 @@ class Zones:
     def take(self, txn: Txn, zone: Any) -> None:
         """Store a zone of the changefeed, in the transaction of its position."""
         with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
-            name, endpoints = msgspec.convert(zone["zone"], str), _endpoints(zone)
+            name = msgspec.convert(zone["zone"], str)
+            endpoints = _endpoints(zone)
             self._taken[name] = _version(zone), endpoints
             if self._is_listed(name, _version(zone)):
                 return

@@ -43,7 +43,9 @@ class GlanceCopies:
     """Writes to the default store, without quotas and inspection: Glance has accepted these data."""
 
     def __init__(self, store: Store, blobs: Blobs) -> None:
-        self._store, self._ingest, self._ledger = store, blobs.ingest, blobs.ledger
+        self._store = store
+        self._ingest = blobs.ingest
+        self._ledger = blobs.ledger
         blobs.steps.add(self)
 
     def handlers(self) -> Handlers:
@@ -63,7 +65,8 @@ class GlanceCopies:
         return placed
 
     async def _begin(self, step: BeginGlanceCopy) -> Grant:
-        own, arrivals = self._ingest.transfers.own, self._ledger.arrivals
+        own = self._ingest.transfers.own
+        arrivals = self._ledger.arrivals
         with self._store.transaction(grows=True) as txn:
             arrivals.take_back(txn, step.ticket)
             arrivals.begin(txn, step.ticket, (own.zone, own.default), {"uuid": step.uuid})

@@ -41,13 +41,17 @@ class Export:
     """
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, *, dry_run: bool) -> None:
-        self._glance, self._gateway, self._report, self._dry_run = glance, gateway, report, dry_run
+        self._glance = glance
+        self._gateway = gateway
+        self._report = report
+        self._dry_run = dry_run
         self._imports: dict[str, Document] = {}
         self._unnoted: set[str] = set()
         self._overwrites = self._is_for_new_glance = False
 
     def run(self, only: Collection[str], *, everything: bool, delete: bool) -> None:
-        self._overwrites, self._is_for_new_glance = everything or bool(only), everything
+        self._overwrites = everything or bool(only)
+        self._is_for_new_glance = everything
         check_protections(self._glance, self._gateway, self._report)
         if self._report.problems:
             raise GlanceError("nothing was exported, since a change of an image can remove its hidden properties")
@@ -86,7 +90,9 @@ class Export:
 
     def _deleted(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
         """`users` has an image of the catalogue for each store and name of an object."""
-        glance, report, one = self._glance, self._report, self._imports[uuid]
+        glance = self._glance
+        report = self._report
+        one = self._imports[uuid]
         places = ((at["store"], keys.name_of(at["key"])) for at in one["locations"])
         there = glance.image(uuid) or glance.image(uuid.upper())
         if there and not delete:
@@ -108,7 +114,8 @@ class Export:
             list(self._gateway.each("finish", [one | {"locations": [], "is_lent": False}], dry_run=self._dry_run))
 
     def _image(self, uuid: str, here: Document) -> None:
-        report, image = self._report, here["image"]
+        report = self._report
+        image = here["image"]
         if image is None:
             if not (here["is_deleted"] and self._state(uuid)):  # or it is among the deleted ones
                 report.failed(uuid, "failed", "the catalogue has no such image")
@@ -152,7 +159,8 @@ class Export:
 
     def _bring(self, there: Document | None, here: Document, *, is_different: bool) -> list[str]:
         """Returns what still differs."""
-        image, state = here["image"], self._state(here["image"]["id"])
+        image = here["image"]
+        state = self._state(here["image"]["id"])
         now = there or self._create(image)
         if state is None:  # before a long upload, during which a user may delete it
             self._remember(now, here, lend=now["status"] in WITH_DATA)  # then Glance may have had the same object
@@ -192,8 +200,10 @@ class Export:
 
     def _write(self, there: Document, here: Document) -> Document:
         """Returns Glance's image."""
-        glance, image = self._glance, here["image"]
-        uuid, path = image["id"], f"images/{image['id']}"
+        glance = self._glance
+        image = here["image"]
+        uuid = image["id"]
+        path = f"images/{image['id']}"
         self._patch(uuid, _changes(there, image))
         if image["visibility"] == "shared":
             self._share(image, here["members"])
@@ -222,7 +232,8 @@ class Export:
             self._glance.send("PATCH", f"images/{uuid}", data=orjson.dumps(changes), headers=PATCH_HEADERS)
 
     def _share(self, image: Document, members: list[Document]) -> None:
-        glance, path = self._glance, f"images/{image['id']}/members"
+        glance = self._glance
+        path = f"images/{image['id']}/members"
         had, wanted = ({one["member_id"]: one["status"] for one in of} for of in (glance.members(image), members))
         for project in had.keys() - wanted.keys():
             glance.send("DELETE", f"{path}/{quote(project, safe='')}")
@@ -278,7 +289,8 @@ class Export:
 
     def _takes_location(self, image: Document, url: str) -> bool:
         """The first way needs `show_multiple_locations`, the second API v2.17 and the role service."""
-        uuid, hashes = image["id"], {name: image[name] for name in _HASHES}
+        uuid = image["id"]
+        hashes = {name: image[name] for name in _HASHES}
         location = {"url": url, "metadata": {}, **({"validation_data": hashes} if all(hashes.values()) else {})}
         try:
             self._patch(uuid, [{"op": "add", "path": "/locations/-", "value": location}])
@@ -306,7 +318,8 @@ class _Body:
 
 
 def _has_other_data(there: Document, here: Document) -> bool:
-    there, image = without_wrong_hashes(there, here), here["image"]
+    there = without_wrong_hashes(there, here)
+    image = here["image"]
     names = ["size", "checksum", *(["os_hash_value"] if there.get("os_hash_algo") == image["os_hash_algo"] else [])]
     return any(there.get(name) and image[name] and there[name] != image[name] for name in names)
 
@@ -317,7 +330,8 @@ def _writable(image: Document) -> Document:
 
 
 def _changes(there: Document, image: Document) -> list[Document]:
-    had, wanted = _writable(there), _writable(image)
+    had = _writable(there)
+    wanted = _writable(image)
 
     def change(op: str, name: str) -> Document:
         return {"op": op, "path": "/" + name.replace("~", "~0").replace("/", "~1")}

@@ -36,7 +36,8 @@ class Gateway:
     """`zonegw.operators.glance` describes the routes."""
 
     def __init__(self, exchange: Exchange, body_max_bytes: int) -> None:
-        self._exchange, self._room = exchange, body_max_bytes - _ENVELOPE_BYTES
+        self._exchange = exchange
+        self._room = body_max_bytes - _ENVELOPE_BYTES
 
     def _pieces(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> Iterator[bytes]:
         with self._exchange(method, f"/glance/{path}", body) as answer:
@@ -57,7 +58,8 @@ class Gateway:
         for packed in map(orjson.dumps, items):
             if batch and (used + len(packed) > self._room or len(batch) == BATCH_IMAGES):
                 yield from self.ask(verb, items=batch, **options)
-                batch, used = [], 0
+                batch = []
+                used = 0
             if len(packed) > self._room:
                 yield {"outcome": "refused", "notes": [f"its metadata have {len(packed):,} bytes: remove properties"]}
             else:

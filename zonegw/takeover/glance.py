@@ -57,7 +57,9 @@ class Glance:
     """All methods raise GlanceError. Paths are below /v2. `roles` are those of the user."""
 
     def __init__(self, session: Session, url: str, roles: Sequence[str] = ("admin",)) -> None:
-        self._session, self.url, self.roles = session, url, roles
+        self._session = session
+        self.url = url
+        self.roles = roles
         self._shows_members_of: set[str | None] = set()
         self._threads = ThreadPoolExecutor(REQUESTS_MAX)
         self._is_closed = False

@@ -39,8 +39,12 @@ class Import:
         replace: bool = False,
         accept_data: bool = False,
     ) -> None:
-        self._glance, self._gateway, self._report, self._dry_run = glance, gateway, report, dry_run
-        self._replace, self._accept_data = replace, accept_data
+        self._glance = glance
+        self._gateway = gateway
+        self._report = report
+        self._dry_run = dry_run
+        self._replace = replace
+        self._accept_data = accept_data
         self._survey = Survey(glance, gateway, report, only)
         # This zone's names of Glance's stores, as URLs have shown them in this pass.
         self._stores: dict[str, str] = {}
@@ -117,7 +121,8 @@ class Import:
         return unplaced
 
     def _arrived(self, uuid: str, result: Document) -> None:
-        report, status = self._report, self._found[uuid][0]["status"]
+        report = self._report
+        status = self._found[uuid][0]["status"]
         if status in UNDER_WAY and self._glance.is_frozen:
             report.problem(uuid, findings.under_way(status))
         elif status in UNDER_WAY:
@@ -138,8 +143,10 @@ class Import:
         return [f"{'; '.join(different)}: {findings.CHOOSE}"] if different else []
 
     def _copy(self, offer: Document, result: Document) -> None:
-        record, report = offer["record"], self._report
-        uuid, note = record["uuid"], f"its data are copied: {'; '.join(result['notes'])}"
+        record = offer["record"]
+        report = self._report
+        uuid = record["uuid"]
+        note = f"its data are copied: {'; '.join(result['notes'])}"
         if self._dry_run:
             report.add_bytes("copied", record["size"] or 0)
             report.done(uuid, "updated" if uuid.lower() in self._survey.states else "created", note)
@@ -152,7 +159,8 @@ class Import:
             self._put([offer | {"urls": []}])
 
     def _withdraw(self) -> None:
-        states, going = self._survey.states, []
+        states = self._survey.states
+        going = []
         for uuid in self._survey.gone:
             if states[uuid.lower()] == "changed" and not self._replace:
                 advice = "delete it here too, or keep it with --waive"

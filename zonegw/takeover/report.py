@@ -15,7 +15,8 @@ class Report:
     `waived` are the IDs whose problems the operator accepts."""
 
     def __init__(self, on_progress: Callable[[str], None], waived: Iterable[str] = ()) -> None:
-        self._on_progress, self._waived = on_progress, set(map(str.lower, waived))
+        self._on_progress = on_progress
+        self._waived = set(map(str.lower, waived))
         self._lock = threading.Lock()
         self.images: Counter[str] = Counter()
         self.namespaces: Counter[str] = Counter()

@@ -30,7 +30,9 @@ class Survey:
     `pages`, `gone` has those among them that Glance no longer has, and `seen` the UUIDs in Glance's lists."""
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str]) -> None:
-        self._glance, self._gateway, self._report = glance, gateway, report
+        self._glance = glance
+        self._gateway = gateway
+        self._report = report
         states = gateway.states()
         self._earlier = list(states)
         # As Glance spells them: it may answer another case with 404.

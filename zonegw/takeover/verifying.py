@@ -42,14 +42,19 @@ class Verification:
         with_data: bool = False,
         is_last: bool = False,
     ) -> None:
-        self._glance, self._gateway, self._report, self._only = glance, gateway, report, only
-        self._with_data, self._is_last = with_data, is_last
+        self._glance = glance
+        self._gateway = gateway
+        self._report = report
+        self._only = only
+        self._with_data = with_data
+        self._is_last = is_last
         self._survey = Survey(glance, gateway, report, only)
         # The marks of the images that were deleted here.
         self._deleted: dict[str, str | None] = {}
 
     def run(self) -> None:
-        survey, report = self._survey, self._report
+        survey = self._survey
+        report = self._report
         unfinished = self._gateway.listed("unfinished") if "deleted" in survey.states.values() else ()
         self._deleted = {one["uuid"].lower(): one["mark"] for one in unfinished if one["state"] == "deleted"}
         for page in survey.pages():
@@ -66,7 +71,8 @@ class Verification:
                 report.problem(name, f"the catalogue lacks this namespace, or Glance's changes to it: {_AGAIN}")
 
     def _compare(self, found: Found, here: Document) -> None:
-        uuid, report = found[0]["id"], self._report
+        uuid = found[0]["id"]
+        report = self._report
         state = self._survey.states.get(uuid.lower())
         if state == "deleted" and (mark := self._deleted.get(uuid.lower())) != mark_of(record_of(*found)):
             report.failed(uuid, "different", findings.deleted_and_changed(is_sure=mark is not None))
@@ -87,7 +93,8 @@ class Verification:
         return updated_us(image) <= here["finished_us"] if here["finished_us"] else not self._survey.states
 
     def _compare_present(self, found: Found, here: Document, state: str | None) -> None:
-        image, report = without_wrong_hashes(found[0], here), self._report
+        image = without_wrong_hashes(found[0], here)
+        report = self._report
         without = () if state == "imported" and here["is_home"] else TIMES
         different = differences(fields_of(image, found[1], without), fields_of(here["image"], here["members"], without))
         problems = here["data_problems"] or self._data_problems(image, here)
@@ -106,7 +113,8 @@ class Verification:
             report.done(image["id"], "equal")
 
     def _data_problems(self, image: Document, here: Document) -> list[str]:
-        uuid, has_data = image["id"], "stores" in here["image"]
+        uuid = image["id"]
+        has_data = "stores" in here["image"]
         if image["status"] in UNDER_WAY and not has_data and (self._is_last or self._glance.is_frozen):
             return [findings.under_way(image["status"])]
         if image["status"] not in WITH_DATA or (not has_data and findings.is_empty(image)):
@@ -118,7 +126,8 @@ class Verification:
     def _compare_data(self, image: Document) -> list[str]:
         """Data that contradict Glance's hashes are withheld from now on, as the scrub would do, so that `finish` and
         later passes know of them."""
-        uuid, known = image["id"], {"md5": image["checksum"], image.get("os_hash_algo"): image.get("os_hash_value")}
+        uuid = image["id"]
+        known = {"md5": image["checksum"], image.get("os_hash_algo"): image.get("os_hash_value")}
         wanted = {name: value.lower() for name, value in known.items() if value and name in _ALGORITHMS}
         try:
             ours = _hashes(self._glance.until_closed(self._gateway.data(uuid)), {"sha512", *wanted})

@@ -17,7 +17,8 @@ class Witness:
     """Names each object in Glance's layout that no image of the catalogue has."""
 
     def __init__(self, gateway: Gateway, report: Report) -> None:
-        self._gateway, self._report = gateway, report
+        self._gateway = gateway
+        self._report = report
 
     def _unclaimed(self) -> list[tuple[Document, Document]]:
         """Each object, with what the gateway shows of the image of that name."""
@@ -32,7 +33,9 @@ class Witness:
         """After the pages of the survey. An object is a problem if it may be all that an image has."""
 
         def explain(found: Document, here: Document) -> None:
-            uuid, report, what = found["uuid"], self._report, _what(found)
+            uuid = found["uuid"]
+            report = self._report
+            what = _what(found)
             if survey.states.get(uuid.lower()) == "deleted":
                 return
             with report.about(uuid):

@@ -132,9 +132,14 @@ class Zone:
         places: Places,
     ) -> None:
         self._places = places
-        self._zone, self._projects = config.zone, config.projects
+        self._zone = config.zone
+        self._projects = config.projects
         self._certificate_ids = config.certificate_ids
-        self._store, self._catalogue, self._own, self._garbage, self._uplink = store, catalogue, own, garbage, uplink
+        self._store = store
+        self._catalogue = catalogue
+        self._own = own
+        self._garbage = garbage
+        self._uplink = uplink
 
     # Import.
 
@@ -142,7 +147,8 @@ class Zone:
         await self._places.report()  # so that the registry knows the objects that another zone has imported already
         names = [offer.record["uuid"] for offer in offers if offer.urls is None and (offer.stores or offer.hidden)]
         files = {store.name: await store.survey(names) for store in self._own.files() if names}
-        prepared, registry = await for_each(partial(self._prepared, files), offers), self._uplink.takeover
+        prepared = await for_each(partial(self._prepared, files), offers)
+        registry = self._uplink.takeover
         if not dry_run and (accepted := [offer.record for offer in offers if offer.accept_data]):
             with self._store.transaction() as txn:
                 for record in accepted:
@@ -171,7 +177,8 @@ class Zone:
 
     async def _put_anew(self, item: Document, result: Result, *, dry_run: bool) -> None:
         """Size and hashes of an image never change, so it is withdrawn first."""
-        registry, result.outcome = self._uplink.takeover, "updated"
+        registry = self._uplink.takeover
+        result.outcome = "updated"
         result.notes.append("its data or their hashes are others now, so it is imported anew")
         if dry_run:
             return
@@ -196,7 +203,9 @@ class Zone:
 
     async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
         """The item for the registry, and what is known of its result."""
-        given, record, result = offer.record, self._inward(offer.record), Result()
+        given = offer.record
+        record = self._inward(offer.record)
+        result = Result()
         result.is_accepted = offer.accept_data or findings.is_accepted(self._store.read(), given)
         record = unhashed(record) if result.is_accepted else record
         if record["status"] in WITH_DATA:
@@ -210,15 +219,18 @@ class Zone:
         return {"image": record, "mark": mark_of(given)} | ({"replace": True} if offer.replace else {}), result
 
     async def _locations(self, files: Files, offer: Offer, record: Document, result: Result) -> list[Document]:
-        uuid, size = record["uuid"], record["size"]
+        uuid = record["uuid"]
+        size = record["size"]
         if offer.urls is not None:
             places, reasons = await self._by_urls(offer.urls, record, result)
         elif offer.hidden:
             named = await self._by_name(files, list(filter(self._own.is_shared, self._own.offered)), uuid, size)
-            places, reasons = [place for place in named if await self._is_shown(offer, place)], [_HIDDEN]
+            places = [place for place in named if await self._is_shown(offer, place)]
+            reasons = [_HIDDEN]
             reasons = [] if places else reasons
         else:
-            places, reasons = await self._by_name(files, offer.stores, uuid, size), []
+            places = await self._by_name(files, offer.stores, uuid, size)
+            reasons = []
             if not 0 < len(places) == len(offer.stores):
                 result.outcome = "unplaced"
                 return []
@@ -226,13 +238,15 @@ class Zone:
             result.notes += [f"one of its copies is left out: {reason}" for reason in reasons]
             result.in_place_bytes = places[0].size
             return [self._borrowed(uuid, place) for place in places]
-        urls, is_last_offer = [url for url, _ in offer.urls or ()], offer.urls or offer.head
+        urls = [url for url, _ in offer.urls or ()]
+        is_last_offer = offer.urls or offer.head
         if (earlier := self._earlier_copies(record)) or offer.urls == []:
             result.problems += [] if earlier or findings.is_empty(offer.record) else [findings.NO_DATA]
         elif is_last_offer and (zone := await zone_with(self._own, uuid, size, urls)):
             result.notes.append(f"its data are in a store of zone {zone}, whose import adds them")
         else:
-            result.outcome, result.notes = "unplaced", reasons
+            result.outcome = "unplaced"
+            result.notes = reasons
         return earlier
 
     async def _by_name(self, files: Files, stores: list[str], uuid: str, size: int | None) -> list[InPlace]:
@@ -261,7 +275,9 @@ class Zone:
         self, urls: list[tuple[str, str | None]], record: Document, result: Result
     ) -> tuple[list[InPlace], list[str]]:
         """The objects, and why other URLs lead to none. Older releases left the size of instance snapshots at 0."""
-        places, reasons, size = [], [], record["size"]
+        places = []
+        reasons = []
+        size = record["size"]
         for url, store in urls:
             place = await locate(self._own, url, store)
             if isinstance(place, MustCopy):
@@ -289,7 +305,8 @@ class Zone:
         return {"zone": self._zone, "store": place.store, "key": key, "size": place.size}
 
     def _earlier_copies(self, record: Document) -> list[Document]:
-        read, here = self._store.read(), self._here(record["uuid"])
+        read = self._store.read()
+        here = self._here(record["uuid"])
         own = [at for at in here if not keys.is_borrowed(at["key"])] or copies.made_for(read, record["uuid"])
         return [
             {name: at.get(name) for name in ("zone", "store", "key", "size", "md5", "sha512")}
@@ -341,12 +358,14 @@ class Zone:
 
     async def finish(self, endings: list[Ending], *, dry_run: bool) -> list[Result]:
         """The data of deleted images are listed as garbage first: afterwards nothing names them."""
-        results, dead = [], []
+        results = []
+        dead = []
         items: list[tuple[dict[str, Any], Result]] = []
         for one in endings:
             results.append(result := Result("finished"))
             if one.state == "deleted" and one.locations and self._catalogue.data_keys(self._store.read(), one.uuid):
-                result.outcome, result.problems = "in_trash", [_IN_TRASH]
+                result.outcome = "in_trash"
+                result.problems = [_IN_TRASH]
                 continue
             passing = _passing(one, result)
             dead += passing if one.state == "deleted" else []

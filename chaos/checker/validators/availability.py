@@ -37,7 +37,8 @@ def _check_expectation(check: Check, expectation: Operation, all_probes: Sequenc
     service = expectation.asked["service"]
     allowed_s = expectation.asked["pause_max_s"]
     subject = f"{expectation.asked['fault']}: {service}"
-    began, ended = expectation.invoked, expectation.completed
+    began = expectation.invoked
+    ended = expectation.completed
     if not expectation.acknowledged or ended - began <= allowed_s:
         check.unknown.append(f"{subject}: not observed for longer than the allowed pause of {allowed_s:g} s")
         return

@@ -9,7 +9,8 @@ from chaos.checker.image_histories import ImageHistory
 from chaos.checker.results import Check
 
 # Kinds of operations: the time in which no zone can read from another, and a wait for a promise about the stores.
-ALONE, SETTLED = "zones-alone", "settled"
+ALONE = "zones-alone"
+SETTLED = "settled"
 
 
 def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHistory]) -> list[Check]:

@@ -37,7 +37,8 @@ def check_feeds(operations: Iterable[Operation], changes: Sequence[ImageChange])
 def _check_consumer(check: Check, consumer: str, stretches: list[Operation], ordered: Sequence[ImageChange]) -> None:
     came: int | None = None
     for stretch in stretches:
-        after, until = _position(stretch.asked["after"]), _position(stretch.answered["until"])
+        after = _position(stretch.asked["after"])
+        until = _position(stretch.answered["until"])
         if came is not None and after != came:
             check.reject(f"{consumer} resumed at {after} instead of {came}", stretch.number)
         got = stretch.answered["changes"]

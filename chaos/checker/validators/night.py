@@ -35,7 +35,8 @@ class NightEvidence(TypedDict):
 
 def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[Check]:
     served = Check("no request fails unless its own gateway is killed", "P9")
-    faults, uploads = _faults(operations), _uploads(operations, night)
+    faults = _faults(operations)
+    uploads = _uploads(operations, night)
     for one in (one for one in operations if one.kind in _REQUESTS):
         if one.acknowledged:
             served.verified += 1
@@ -71,7 +72,8 @@ def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[C
 
 def figures(operations: Sequence[Operation], night: NightEvidence) -> dict[str, str]:
     """The results of the night in words, by subject."""
-    found, faults = {}, _faults(operations)
+    found = {}
+    faults = _faults(operations)
     for kind in _REQUESTS:
         asked = [one for one in operations if one.kind == kind]
         took = [one.completed - one.invoked for one in asked if one.acknowledged]

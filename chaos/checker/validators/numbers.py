@@ -75,7 +75,8 @@ def check_number_order(result: Result, operations: Iterable[Operation]) -> None:
 def _check_rising(result: Result, gateway: str, creates: list[Operation]) -> None:
     """In order of invocation, each number is above all numbers that were acknowledged before."""
     by_completion = sorted(creates, key=lambda create: create.completed)
-    position, highest = 0, 0
+    position = 0
+    highest = 0
     for create in sorted(creates, key=lambda create: create.invoked):
         while position < len(by_completion) and by_completion[position].precedes(create):
             highest = max(highest, by_completion[position].value("number"))

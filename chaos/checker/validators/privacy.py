@@ -23,7 +23,8 @@ def check_privacy(histories: Mapping[str, ImageHistory]) -> Check:
 
 
 def _check_look(check: Check, history: ImageHistory, look: Operation) -> None:
-    tenant, found = look.asked["tenant"], look.answered.get("found")
+    tenant = look.asked["tenant"]
+    found = look.answered.get("found")
     shares = [share for share in history.possible("share") if share.asked["tenant"] == tenant]
     ends = [end for end in history.possible("unshare") if end.asked["tenant"] == tenant] + history.possible("delete")
     if found:

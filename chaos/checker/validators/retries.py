@@ -26,7 +26,8 @@ def check_retries(operations: Iterable[Operation]) -> Check:
             by_key[operation.asked["key"]].append(operation)
     for key, (first, *others) in by_key.items():
         for other in others:
-            first_result, again = _result(first), _result(other)
+            first_result = _result(first)
+            again = _result(other)
             check.verify(
                 first_result == again,
                 f"key {key}: operation {first.number} was answered {first_result}, its retry {again}",
@@ -52,7 +53,8 @@ def check_applied_once(histories: Mapping[str, ImageHistory], changes: Sequence[
         writes = [write for kind in WRITES for write in history.possible(kind)]
         if not writes or any("gateway" in write.asked for write in writes):
             continue
-        least, most = sum(write.acknowledged for write in writes), len(writes)
+        least = sum(write.acknowledged for write in writes)
+        most = len(writes)
         check.verify(
             least <= applied[history.uuid] <= most,
             f"image {history.uuid} changed {applied[history.uuid]} times, by {least} acknowledged and "

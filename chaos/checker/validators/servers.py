@@ -21,7 +21,12 @@ from collections.abc import Sequence
 from chaos.checker.history import Operation
 from chaos.checker.results import Check
 
-SET_RULE, REPORT, DISKS, GIVE_UP, BURN, RESTORE = "set-rule", "report", "target-disks", "give-up", "burn", "restore"
+SET_RULE = "set-rule"
+REPORT = "report"
+DISKS = "target-disks"
+GIVE_UP = "give-up"
+BURN = "burn"
+RESTORE = "restore"
 PLAN = "plan"
 WAYS = BY_UUID, UNDELETED = "by its UUID", "after undelete"
 
@@ -91,7 +96,8 @@ def _agreed(run: _Backups) -> Check:
     for plan in (operation for operation in run.by_kind[PLAN] if operation.acknowledged):
         for report in [operation for operation in run.by_kind[REPORT] if operation.precedes(plan)][-1:]:
             for server in sorted({create.asked["server"] for create in run.created.values()}):
-                named, chosen = report.answered["copies"].get(server), plan.answered["copies"].get(server)
+                named = report.answered["copies"].get(server)
+                chosen = plan.answered["copies"].get(server)
                 sentence = f"the report names {named} for server {server}, and the planner chooses {chosen}"
                 check.verify(named == chosen, sentence, report.number, plan.number)
     return check
@@ -103,7 +109,8 @@ def _always_there(run: _Backups) -> Check:
     samples = [(disks, run.newest_on(disks)) for disks in run.by_kind[DISKS]]
     for server, reports in run.named.items():
         end = run.given_up[server].invoked if server in run.given_up else math.inf
-        waiting, named = list(reports.items())[::-1], None
+        waiting = list(reports.items())[::-1]
+        named = None
         for disks, newest in samples:
             while waiting and waiting[-1][1].precedes(disks):
                 named = max(filter(None, (named, waiting.pop()[0])), key=run.rank)

@@ -50,7 +50,8 @@ def _revision(operation: Operation) -> Revision:
 def rising(check: Check, operations: list[Operation], value: Callable[[Operation], Any], what: str) -> None:
     """In order of invocation, each value is at least as high as every earlier answer."""
     by_end = sorted(operations, key=lambda operation: operation.completed)
-    position, highest = 0, None
+    position = 0
+    highest = None
     for operation in sorted(operations, key=lambda operation: operation.invoked):
         while position < len(by_end) and by_end[position].precedes(operation):
             if highest is None or value(by_end[position]) > value(highest):
@@ -76,7 +77,8 @@ def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:
 
 
 def _check_found(check: Check, history: ImageHistory, read: Operation) -> None:
-    gateway, found = read.value("gateway"), read.answered.get("found", True)
+    gateway = read.value("gateway")
+    found = read.answered.get("found", True)
     created = _own(history, "create", read)
     deleted = _own(history, "delete", read)
     maybe_deleted = any(not read.precedes(delete) for delete in history.possible("delete"))

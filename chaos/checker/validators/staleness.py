@@ -35,7 +35,8 @@ def check_staleness(operations: Iterable[Operation]) -> Check:
     all_operations = list(operations)
     commits = _commits(all_operations)
     for operation in all_operations:
-        claim, revision = operation.answered.get("staleness_s"), revision_of(operation.answered.get("revision"))
+        claim = operation.answered.get("staleness_s")
+        revision = revision_of(operation.answered.get("revision"))
         if not operation.acknowledged or claim is None or revision is None:
             continue
         # The answer was made after the invocation, so its staleness refers at least to that moment.

@@ -31,7 +31,8 @@ class Balancer:
     """The balancer in front of the group that the registry knows as `gateway`."""
 
     def __init__(self, wiring: Wiring, gateway: str, **variables: str) -> None:
-        self._peers, self._stats = wiring.processes_of(gateway), wiring.listen(f"stats-{gateway}")
+        self._peers = wiring.processes_of(gateway)
+        self._stats = wiring.listen(f"stats-{gateway}")
         addresses = {"STATS_BIND": self._stats, **variables}
         for suffix, name in [("BIND", gateway), *enumerate(self._peers, 1)]:
             addresses |= {

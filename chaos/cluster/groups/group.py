@@ -31,9 +31,12 @@ class Group:
     def __init__(
         self, wiring: Wiring, gateway: str, processes: Mapping[str, Process], start: Callable[[str], None]
     ) -> None:
-        self.gateway, self.peers = gateway, wiring.processes_of(gateway)
+        self.gateway = gateway
+        self.peers = wiring.processes_of(gateway)
         self.balancer = Balancer(wiring, gateway)
-        self._wiring, self._processes, self._start = wiring, processes, start
+        self._wiring = wiring
+        self._processes = processes
+        self._start = start
 
     def url(self, peer: str) -> str:
         """The Images API of one gateway, without the balancer."""

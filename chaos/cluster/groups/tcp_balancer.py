@@ -18,7 +18,9 @@ from chaos import config
 from chaos.cluster.ports import split
 
 # As in haproxy.cfg.
-CHECK_EVERY_S, CHECK_MAX_S, FAILED_CHECKS_MAX = 0.5, 2.0, 2
+CHECK_EVERY_S = 0.5
+CHECK_MAX_S = 2.0
+FAILED_CHECKS_MAX = 2
 
 
 class TcpBalancer:

@@ -34,7 +34,8 @@ class Clients:
     """Begins requests, and gives their answers to the `history`."""
 
     def __init__(self, world: World, peers: list[GroupPeer]) -> None:
-        self._world, self._peers = world, peers
+        self._world = world
+        self._peers = peers
         self.history = History()
         self._hot: list[str] = []
 
@@ -87,7 +88,8 @@ class Clients:
 
 
 async def _perform(role: Role, write: Write) -> Any:
-    images, name = role.images, write.name
+    images = role.images
+    name = write.name
     if write.kind == "create":
         return await images.create(REQUEST, write.uuid, {"name": name}, {name: "1"}, [])
     if write.kind == "update":

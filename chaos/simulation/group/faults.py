@@ -80,7 +80,8 @@ def one_way(schedule: GroupSchedule) -> bool:
 
 def partition(schedule: GroupSchedule) -> bool:
     """Up to half of the peers can't reach the others. Clients and the registry can be reached by all."""
-    victim, members = schedule.victim(), schedule.members()
+    victim = schedule.victim()
+    members = schedule.members()
     if victim is None:
         return False
     side = [victim, *schedule.random.sample(members, schedule.random.randrange(max(1, len(members) // 2)))]
@@ -94,7 +95,8 @@ def isolation(schedule: GroupSchedule) -> bool:
     if victim is None:
         return False
     others = [name for name in schedule.world.processes if name != victim.name]
-    deaf, mute = {(other, victim.name) for other in others}, {(victim.name, other) for other in others}
+    deaf = {(other, victim.name) for other in others}
+    mute = {(victim.name, other) for other in others}
     schedule.block(schedule.random.choice((deaf, mute, deaf | mute)))
     return True
 
@@ -132,7 +134,8 @@ def hand_over(schedule: GroupSchedule) -> bool:
 
 def wiped_disk(schedule: GroupSchedule) -> bool:
     """A peer loses its data directory and rejoins, if a majority keeps its data."""
-    victim, members = schedule.victim(), schedule.members()
+    victim = schedule.victim()
+    members = schedule.members()
     if victim is None or not victim.is_member or schedule.operator.plan:
         return False
     if 2 * sum(peer.lacks_data or peer is victim for peer in members) >= len(members):
@@ -145,7 +148,8 @@ def wiped_disk(schedule: GroupSchedule) -> bool:
 
 def replaced_peer(schedule: GroupSchedule) -> bool:
     """An operator removes a peer and adds it again, or adds another one first. Other faults happen meanwhile."""
-    victim, members = schedule.victim(), schedule.members()
+    victim = schedule.victim()
+    members = schedule.members()
     if victim is None or not victim.is_member or schedule.operator.plan or any(peer.lacks_data for peer in members):
         return False
     spares = [peer for peer in schedule.peers if not peer.is_member and peer.is_witness == victim.is_witness]

@@ -78,7 +78,8 @@ class History:
     def acknowledge(self, gateway: str, write: Write, shown: Shown) -> None:
         """`shown` is the image in the answer; None for a delete."""
         self.acknowledged += 1
-        image, before = self._images[write.uuid], write.before
+        image = self._images[write.uuid]
+        before = write.before
         if self.is_exact and before.is_gone:
             raise Violation(f"{gateway} acknowledged {write.name} of image {write.uuid}, which was deleted before")
         if shown is None:
@@ -125,7 +126,8 @@ class History:
             raise Violation(f"{where} lacks image {uuid}, which was acknowledged or shown, and never deleted")
 
     def _check_present(self, where: str, uuid: str, before: Known, shown: Mapping[str, Any]) -> None:
-        writes, names = self._images[uuid].writes, set(shown["properties"])
+        writes = self._images[uuid].writes
+        names = set(shown["properties"])
         if before.is_gone:
             raise Violation(f"{where} has image {uuid}, whose deletion was acknowledged or shown")
         if missing := before.writes - names:

@@ -22,7 +22,8 @@ class Operator:
     """Repeats each command of its `plan` at a leader until it has succeeded."""
 
     def __init__(self, world: World, peers: list[GroupPeer]) -> None:
-        self._world, self._peers = world, peers
+        self._world = world
+        self._peers = peers
         self.plan: deque[tuple[Literal["add", "await", "remove"], GroupPeer]] = deque()
         self._attempt: asyncio.Task[PeerRecord | bool] | None = None
         self._next_at = 0.0
@@ -46,7 +47,8 @@ class Operator:
         leaders = [peer for peer in self._peers if peer.leads] if self.plan else []
         if not leaders or self._world.now < self._next_at:
             return
-        leader, (action, peer) = self._world.random.choice(leaders), self.plan[0]
+        leader = self._world.random.choice(leaders)
+        (action, peer) = self.plan[0]
         if action != "await":
             self._attempt = leader.loop.create_task(self._try(leader, action, peer))
         elif self._votes(leader, peer):

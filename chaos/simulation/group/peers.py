@@ -129,8 +129,11 @@ class GroupPeer(Caller):
 
     def __init__(self, world: World, name: str, limits: Limits, applied: Applied, *, is_witness: bool) -> None:
         super().__init__(world, name, "peer")
-        self.is_witness, self.is_member, self.incarnation = is_witness, False, 1
-        self.raft_address, self.api_url = f"{name}:1", "" if is_witness else f"https://{name}:2"
+        self.is_witness = is_witness
+        self.is_member = False
+        self.incarnation = 1
+        self.raft_address = f"{name}:1"
+        self.api_url = "" if is_witness else f"https://{name}:2"
         self.directory = world.directory / name
         self.config = self._config_in(self.directory)
         self._limits, self._applied, self._subject = limits, applied, self.certificate["subject"]
@@ -166,7 +169,8 @@ class GroupPeer(Caller):
 
     def start(self) -> None:
         self.begin()
-        self._ended, self._is_removed = None, False
+        self._ended = None
+        self._is_removed = False
         try:
             with self.world.inside(self), self.loop.running():
                 self._build()
@@ -175,7 +179,8 @@ class GroupPeer(Caller):
 
     def _build(self) -> None:
         """As `zonegw.group.gateway` does, without listeners."""
-        config, rules = self.config, self.config.group
+        config = self.config
+        rules = self.config.group
         assert rules is not None
         runtime = Runtime(threads=False, sync=False, now_us=self.now_us, store=partial(SimulatedStore, self))
         listeners = cast("connections.Connections", Connections(None))
@@ -265,7 +270,8 @@ class GroupPeer(Caller):
     def invite(self, peer: GroupPeer) -> PeerRecord:
         """What this leader puts into the invitation of a peer that it has added (`zonegw.group.control`)."""
         replica = self.running
-        identity, members = replica.store.identity, replica.raft.members.effect.members
+        identity = replica.store.identity
+        members = replica.raft.members.effect.members
         return msgspec.structs.replace(
             replica.record,
             name=peer.name,

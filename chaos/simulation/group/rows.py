@@ -59,7 +59,8 @@ class RowChecker:
 
     def compare(self, name: str, view: View) -> None:
         """Read all rows of a peer. One that has not received the state yet has none."""
-        head, rows = state.read_head(view), _rows(view)
+        head = state.read_head(view)
+        rows = _rows(view)
         if _digest(rows.items()) != self._digests.get(head.applied, 0):
             raise Violation(f"{name} has other rows at index {head.applied} than the log gives")
         if rows and head.digest != sum(map(state.checksum, rows.values())):

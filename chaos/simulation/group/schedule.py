@@ -37,32 +37,41 @@ from zonegw.group import state
 
 # The peers of a group; W is a witness. One more machine is spare.
 GROUPS = ("ABC",) * 6 + ("ABW",) * 3 + ("ABCDE",)
-SPARE, WITNESS, REGISTRY = "S", "W", "registry"
+SPARE = "S"
+WITNESS = "W"
+REGISTRY = "registry"
 # The share of groups that still grow when the faults begin, and of schedules that may lose a majority.
-GROWING_RATE, RECOVER_RATE = 0.15, 0.08
+GROWING_RATE = 0.15
+RECOVER_RATE = 0.08
 FAULTS_PER_SCHEDULE = 5
-KINDS_MIN, KINDS_MAX = 4, 8
+KINDS_MIN = 4
+KINDS_MAX = 8
 # These kinds have two chances.
 DEPOSING = ("kill", "pause", "failing-disk", "partition", "isolation", "hand-over", "wiped-disk")
 LEADER_RATE = 0.8
 # An election takes one to two seconds.
-FAULT_GAPS_S, GAP_WRITES = (0.1, 1.5, 3.0, 4.0, 4.0), 3
+FAULT_GAPS_S = (0.1, 1.5, 3.0, 4.0, 4.0)
+GAP_WRITES = 3
 DURATIONS_S = (0.2, 2.0, 2.5, 3.0)
 REQUEST_GAPS_S = (0.5, 1.0, 2.0)
 # Between the writes before a fault and the fault: up to about two commits.
 FAULT_AFTER_EVENTS_MAX = 12
 # The shares of events in which a request begins, or time passes, although messages are in transit.
-WRITE_RATE, READ_RATE, CLOCK_RATE = 0.015, 0.025, 0.005
+WRITE_RATE = 0.015
+READ_RATE = 0.025
+CLOCK_RATE = 0.005
 # Timers and requests share ticks, and so do messages that arrive together: ticks take most of a schedule's time.
 CLOCK_STEP_S = 0.4
 REORDER_RATE = 0.15
 # How many of the waiting messages of a connection arrive.
 CHUNKS = (0, 1, *[1000] * 10)
 # A create then has several parts, which travel in different messages.
-SMALL_PART_BYTES, SMALL_BATCH_BYTES = 1200, 1500
+SMALL_PART_BYTES = 1200
+SMALL_BATCH_BYTES = 1500
 AFTER_FAULTS_WRITES = 3
 # The shares of steps and their answers that get lost, and that arrive again later.
-STEP_LOST_RATE, STEP_LATE_RATE = 0.1, 0.1
+STEP_LOST_RATE = 0.1
+STEP_LATE_RATE = 0.1
 # Without any fault, in seconds of the world.
 PROGRESS_MAX_S = 60.0
 # The only voter needs no ticks but those of its requests.
@@ -93,7 +102,8 @@ class Mix:
             log_keep_entries=chance.choice((1, 4, 20, 2000)),
             snapshot_chunk_bytes=chance.choice((2048, 1 << 18)),
         )
-        names, grows = chance.choice(GROUPS), chance.random() < GROWING_RATE
+        names = chance.choice(GROUPS)
+        grows = chance.random() < GROWING_RATE
         return cls(names, grows, tuple(kinds or drawn), limits, has_small_parts=chance.random() < 0.3)
 
     def patches(self) -> Patches:
@@ -146,7 +156,8 @@ class GroupSchedule:
 
     def run(self) -> Outcome:
         """Run the whole schedule. A violation ends it and is part of the outcome."""
-        outcome, history = self.outcome, self.clients.history
+        outcome = self.outcome
+        history = self.clients.history
         try:
             self._begin()
             self._suffer()
@@ -211,11 +222,13 @@ class GroupSchedule:
         while self._agenda:
             heapq.heappop(self._agenda)[2]()
         for peer in self.peers:
-            peer.paused_until, peer.commit_fails = 0.0, ""
+            peer.paused_until = 0.0
+            peer.commit_fails = ""
 
     def _take_writes(self) -> None:
         history = self.clients.history
-        wanted, reads = history.acknowledged + AFTER_FAULTS_WRITES, history.reads
+        wanted = history.acknowledged + AFTER_FAULTS_WRITES
+        reads = history.reads
 
         def is_done() -> bool:
             return history.acknowledged >= wanted and history.reads > reads
@@ -233,7 +246,8 @@ class GroupSchedule:
     def _run_for(self, seconds: float) -> None:
         """Or until the group takes writes: idle time costs much, and finds little."""
         history = self.clients.history
-        end, enough = self.world.now + seconds, history.acknowledged + GAP_WRITES
+        end = self.world.now + seconds
+        enough = history.acknowledged + GAP_WRITES
         while self.world.now < end and history.acknowledged < enough:
             self._step()
 
@@ -267,7 +281,9 @@ class GroupSchedule:
     def _event(self) -> None:
         """The next process of a round reads what has arrived, and runs. Time passes if a whole round did nothing."""
         world = self.world
-        streams, calls, due = world.network.deliverable(), world.movable(), world.due()
+        streams = world.network.deliverable()
+        calls = world.movable()
+        due = world.due()
         busy = {*(stream.target for stream in streams), *(call.receiver for call in calls), *due}
         if not busy:
             self._round = []
@@ -375,7 +391,8 @@ class GroupSchedule:
         world.touched.clear()
 
     def _check_running(self, peer: GroupPeer) -> None:
-        name, raft = peer.name, peer.running.raft
+        name = peer.name
+        raft = peer.running.raft
         if raft.is_leader:
             self.outcome.counts["elections"] += bool(raft.others) and raft.term not in self._leaders
             if self._leaders.setdefault(raft.term, name) != name:
@@ -401,7 +418,8 @@ class GroupSchedule:
 
     def _has_converged(self) -> bool:
         """All peers have applied the whole log, uploads have ended, the queue is sent, and the catalogue is current."""
-        role, members = self._leading_role(), self.members()
+        role = self._leading_role()
+        members = self.members()
         if role is None or self.operator.plan or not all(peer.alive and not peer.lacks_data for peer in members):
             return False
         rafts = [peer.running.raft for peer in members]
@@ -426,7 +444,8 @@ class GroupSchedule:
         return "; ".join(lines + [f"the operator will {action} {peer.name}" for action, peer in self.operator.plan])
 
     def _check_final_state(self) -> None:
-        view, history = self.registry.state(), self.clients.history
+        view = self.registry.state()
+        history = self.clients.history
         try:
             machine.validate_state(view)
         except AssertionError as error:

@@ -45,7 +45,8 @@ class StepCall(Call):
 
     def __init__(self, client: GroupPeer, server: GroupPeer, step: Step[Any]) -> None:
         super().__init__(client, cast("Any", server), type(step).__name__, {})
-        self._gateway, self._step = server, step
+        self._gateway = server
+        self._step = step
 
     @property
     def receiver(self) -> Process:
@@ -64,7 +65,8 @@ class StepCall(Call):
             return error
 
     async def _serve(self) -> None:
-        self._result, self.ready = await self._decided(), True
+        self._result = await self._decided()
+        self.ready = True
 
 
 async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
@@ -93,7 +95,8 @@ class NotedStores(OwnStores):
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
-        digests, data = Digests(), b"".join([piece async for piece in body])
+        digests = Digests()
+        data = b"".join([piece async for piece in body])
         digests.add(data)
         self._written[data] = key
         return digests.stored(key, store.name)
@@ -113,7 +116,9 @@ class Uploads:
     """Begins uploads, and checks them at the end. Some create their image; others compete for one."""
 
     def __init__(self, world: World, peers: list[GroupPeer], counts: Counter[str]) -> None:
-        self._world, self._peers, self._counts = world, peers, counts
+        self._world = world
+        self._peers = peers
+        self._counts = counts
         self._sent: list[_Sent] = []
         self._queued: str | None = None
 
@@ -141,7 +146,8 @@ class Uploads:
             self._queued = uuid
 
     async def _upload(self, sent: _Sent, duration_s: float) -> None:
-        peer, terms = sent.gateway, list[int]()
+        peer = sent.gateway
+        terms = list[int]()
 
         async def body() -> AsyncIterator[bytes]:
             terms.append(peer.running.raft.term)
@@ -167,7 +173,9 @@ class Uploads:
         """An acknowledged upload is its image's only one, and was applied once; a refused one is not its image's. All
         data are either an image's or garbage."""
         for sent in self._sent:
-            name, uuid, key = sent.data.decode(), sent.upload.uuid, sent.gateway.written.get(sent.data)
+            name = sent.data.decode()
+            uuid = sent.upload.uuid
+            key = sent.gateway.written.get(sent.data)
             if key is None:
                 continue
             image: Any = queries.get_image(registry, {"uuid": uuid}) or {"locations": [], "version": 0}

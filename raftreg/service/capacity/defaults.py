@@ -37,7 +37,8 @@ class DiskKeys:
 
     def values(self, declared: object, given: Mapping[str, Any], directory: Path) -> dict[str, Any]:
         """Values for those of the keys that the table `given` lacks. `declared` are limits with their defaults."""
-        least_soft, least_map = getattr(declared, self.soft_limit), getattr(declared, self.map_size)
+        least_soft = getattr(declared, self.soft_limit)
+        least_map = getattr(declared, self.map_size)
         # A wrong value is reported by the reader of the table.
         sizes = {key: min(value, sys.maxsize) for key, value in given.items() if type(value) is int}
         disk = _addressable(min(disk_bytes(directory), _DISK_MAX_BYTES))
@@ -49,7 +50,8 @@ class DiskKeys:
 
     def completed(self, declared: object, document: Mapping[str, Any], base: Path) -> dict[str, Any]:
         """A decoded file in `base` with these values, for the disk of its `data_dir`."""
-        given, data_dir = document.get("limits", {}), document.get("data_dir")
+        given = document.get("limits", {})
+        data_dir = document.get("data_dir")
         if not (isinstance(given, Mapping) and isinstance(data_dir, str)):
             return dict(document)
         directory = base / os.path.expanduser(data_dir) if "\x00" not in data_dir else base

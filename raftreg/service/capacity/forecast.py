@@ -29,7 +29,8 @@ class RoomForecast:
     """`room` returns the bytes that are left, by the name of what can be full. `run` is a task of the process."""
 
     def __init__(self, room: Callable[[], Mapping[str, int]], clock: Callable[[], float] = time.monotonic) -> None:
-        self._room, self._clock = room, clock
+        self._room = room
+        self._clock = clock
         self._samples: deque[tuple[float, Mapping[str, int]]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 
     async def run(self) -> None:

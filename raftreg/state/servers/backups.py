@@ -40,7 +40,8 @@ def stamp(ctx: Context, before: Image | None, image: Image, actor: Actor) -> Non
     if (accepted := _accepted_before(before, image)) is None:
         if claimed is None:
             return
-        before, accepted = None, _accept(ctx, image, claimed, actor)
+        before = None
+        accepted = _accept(ctx, image, claimed, actor)
     if ctx.head.level >= recovery_points.LEVEL and accepted["server"]:
         _note_deletion(accepted, before, image, actor)
     if claimed is None or accepted != {"server": claimed[0], "project": claimed[1]}:

@@ -41,13 +41,15 @@ _BACKUPS_MAX = 256
 _LAST_MAX = 256
 # If more servers depend on one, they are judged again in steps.
 _DEPENDENTS_MAX = 16
-_STEP_SERVERS, _STEP_BYTES_MAX = 256, 512 * 1024
+_STEP_SERVERS = 256
+_STEP_BYTES_MAX = 512 * 1024
 _RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to be removed
 
 
 def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
     """`image` was stored in place of `before`."""
-    old, new = server_of(before), server_of(image)
+    old = server_of(before)
+    new = server_of(image)
     if before is not None and old is not None:
         row = rows.read(ctx.view, rows.key_of(old))
         if _drop(row, before):  # else it is forgotten, or the migration has yet to reach it
@@ -62,7 +64,8 @@ def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
 
 
 def _drop(row: Row, image: Image) -> bool:
-    had, row.backups = len(row.backups), [number for number in row.backups if abs(number) != image["number"]]
+    had = len(row.backups)
+    row.backups = [number for number in row.backups if abs(number) != image["number"]]
     return len(row.backups) < had
 
 
@@ -143,7 +146,8 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
 
 def retained(ctx: Context, zone: str, copy: Image) -> None:
     """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
-    number, server = copy["number"], server_of(copy)
+    number = copy["number"]
+    server = server_of(copy)
     if (last := kept.last_copy(ctx.view, zone, number)) is not None:
         kept.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
         return _refresh(ctx, zone, number)
@@ -220,7 +224,8 @@ def _save_alone(ctx: Context, row: Row) -> None:
 
 def _shares(row: Row) -> tuple[list[bytes], list[bytes]]:
     """Return the server's rows of the index, and the keys of the sums that count it."""
-    scopes, made_s = rows.in_scopes(row.key), int.from_bytes(row.place[GROUP_BYTES:], "big")
+    scopes = rows.in_scopes(row.key)
+    made_s = int.from_bytes(row.place[GROUP_BYTES:], "big")
     sums = [GROUPS + scope + row.place[:GROUP_BYTES] for scope, _ in scopes]
     index = [BY_AGE + scope + row.place + end for scope, end in scopes]
     return index, [*sums, HOURS + (made_s // 3600).to_bytes(4, "big")]
@@ -284,7 +289,8 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
     for named in command["servers"]:
         row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
         forgotten += bool(row.place)
-        row.backups, row.finding = [], None
+        row.backups = []
+        row.finding = None
         ctx.delete(rows.UNENDED + row.key)
         _release(ctx, row, list(row.last))
         _save(ctx, row)
@@ -293,7 +299,8 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
 
 def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     """Replace the findings of some servers. A zone has no say about a server whose backups are from another one."""
-    zone, changed = command["zone"], False
+    zone = command["zone"]
+    changed = False
     require_zone(ctx, zone)
     for reported in command["findings"]:
         row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
@@ -302,7 +309,8 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
             row.has_data and verdicts.judge(ctx.view, ctx.head.level, row).group.zone != zone
         ):
             continue
-        row.finding, changed = finding, True
+        row.finding = finding
+        changed = True
         ctx.put(rows.FINDINGS + row.key, pack(finding))
         _save(ctx, row)
     if "last_run" in command:
@@ -330,7 +338,8 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
 
 def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
     """Replace what a zone doubts of its copies. The catalogue doesn't change, so there is no revision."""
-    zone, new = command["zone"], command["doubts"]
+    zone = command["zone"]
+    new = command["doubts"]
     if get_zone(ctx.view, zone) is None:
         raise Refused("zone_not_found", f"zone {zone} is not registered", zone=zone)
     old = rows.doubts_of(ctx.view, zone)
@@ -358,7 +367,8 @@ def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
 
 def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
     """Note where a zone's data stores are. That may change which copies count, for rules and for servers."""
-    zone, view = command["zone"], ctx.view
+    zone = command["zone"]
+    view = ctx.view
     require_zone(ctx, zone)
     old = places.places_of(view, zone)
     new = places.updated(old, command["places"], STORES_MAX)
@@ -407,7 +417,8 @@ def work(ctx: Context) -> None:
     if not scope:
         return
     prefix = kept.prefix(scope[1:].decode()) if scope.startswith(_RETIRED) else BY_AGE + scope
-    start, end = prefix + position, prefix + b"\xff" * 64
+    start = prefix + position
+    end = prefix + b"\xff" * 64
     keys = [key.removeprefix(prefix) for key, _ in islice(ctx.view.scan(start, end), _STEP_SERVERS + 1)]
     for rest in keys[:_STEP_SERVERS]:
         if scope.startswith(_RETIRED):
@@ -423,7 +434,8 @@ def work(ctx: Context) -> None:
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
     """Enter the next images into their servers; see `levels.Migration`. An image is as much work as four rows."""
     images: list[Image] = []
-    following, size = None, 0
+    following = None
+    size = 0
     for key, packed in ctx.view.scan(position or IMAGES, prefix_end(IMAGES)):
         if 4 * len(images) >= rows_max or size >= _STEP_BYTES_MAX:
             following = key
@@ -439,7 +451,8 @@ def check_rows(view: View) -> None:
     """Raise AssertionError unless indexes and sums are those of the servers, and these are as their backups say."""
     index: set[bytes] = set()
     sums: Counter[bytes] = Counter()
-    last, servers = set(), set()
+    last = set()
+    servers = set()
     for key, _ in view.scan(ROWS, prefix_end(ROWS)):
         row = rows.read(view, key.removeprefix(ROWS))
         images = list(row.images(view))

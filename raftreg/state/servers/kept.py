@@ -12,7 +12,8 @@ from raftreg.state.schema import Image
 from raftreg.state.tables import SERVERS, View, prefix_end, u64
 
 KEPT = SERVERS + b"k"
-_LAST, _DELAYED = b"l", b"d"
+_LAST = b"l"
+_DELAYED = b"d"
 _PAGE_BYTES_MAX = 1 << 20
 
 

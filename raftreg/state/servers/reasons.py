@@ -63,7 +63,8 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
         return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
     if row.is_last(newest):
         return f"its backups are deleted, and their successor is unfinished, or in `zonegw parked list` of {group.zone}"
-    disks, count = [image for image in verdict.latest if not row.is_last(image)], recovery_points.disk_of(newest)[1]
+    disks = [image for image in verdict.latest if not row.is_last(image)]
+    count = recovery_points.disk_of(newest)[1]
     if len(disks) < count:
         return f"its newest backup has only {len(disks)} of {count} disks"
     worst = min(disks, key=lambda image: (image["status"] == "active", len(holders(image))))

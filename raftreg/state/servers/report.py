@@ -60,7 +60,9 @@ class Report:
     """Reads one view at the time `now_us`."""
 
     def __init__(self, view: View, now_us: int, selection: Selection | None = None) -> None:
-        self._view, self._now_us, self._selection = view, now_us, selection or Selection()
+        self._view = view
+        self._now_us = now_us
+        self._selection = selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
         self._trouble = cache(self._trouble_of)
         self._level = level(view)
@@ -80,7 +82,8 @@ class Report:
 
     def _state(self, group: Group) -> tuple[ServerState | ExemptState, str | None]:
         """Return the state that is reported, with its reason if a zone is the cause."""
-        home, there = self._trouble(group.zone), [self._trouble(zone) for zone in group.holders]
+        home = self._trouble(group.zone)
+        there = [self._trouble(zone) for zone in group.holders]
         is_copied = group.state in _COPIED or (group.state in ("volumes", "vtpm") and group.holders)
         if home and home[0] == "zone_retired" and (is_copied or group.state in ("no_rule", "no_backup")):
             then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
@@ -99,7 +102,8 @@ class Report:
 
     def _selected(self) -> Iterator[tuple[bytes, Group, ServerState | ExemptState, int]]:
         """Yield the groups: the beginning of their rows in the index, what they are, their state and size."""
-        prefix, wanted = GROUPS + self._scope, self._selection
+        prefix = GROUPS + self._scope
+        wanted = self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
             count, *what = unpack_row(packed)
             group = Group(*what or unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:])
@@ -119,7 +123,8 @@ class Report:
     def sums(self) -> ServerSums:
         """Of the selected servers. There are `ages` only if all are selected."""
         zones: dict[str, ZoneServers] = {}
-        total, doubtful = _no_servers(), 0
+        total = _no_servers()
+        doubtful = 0
         for prefix, group, state, count in self._groups:
             made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
             is_restorable = self._is_restorable(group)
@@ -147,10 +152,12 @@ class Report:
 
     def _ages(self, servers: int, doubtful: int) -> list[AgeRange]:
         """The hours also count the `doubtful` copies. They are taken from the youngest, which never flatters."""
-        now_h, found = self._now_us / 3_600_000_000, Counter[int]()
+        now_h = self._now_us / 3_600_000_000
+        found = Counter[int]()
         first = HOURS + max(1, math.ceil(now_h - AGES_H[-1])).to_bytes(4, "big")
         for key, row in self._view.scan(first, prefix_end(HOURS), reverse=True):
-            age_h, (count,) = now_h - int.from_bytes(key.removeprefix(HOURS), "big"), unpack_row(row)
+            age_h = now_h - int.from_bytes(key.removeprefix(HOURS), "big")
+            (count,) = unpack_row(row)
             found[next((most for most in AGES_H if age_h <= most), 0)] += max(0, count - doubtful)
             doubtful = max(0, doubtful - count)
         ranges: list[AgeRange] = [{"max_s": most * 3600, "servers": found[most]} for most in AGES_H]
@@ -182,7 +189,8 @@ class Report:
 
     def with_id(self, server: str) -> list[ServerReport]:
         """Return the servers with this ID, each with all its backups. It is one, unless projects claim the same ID."""
-        prefix, found = ROWS + rows.id_key(server), []
+        prefix = ROWS + rows.id_key(server)
+        found = []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
             row = rows.read(self._view, key.removeprefix(ROWS))
             found.append(self._described(row) | {"backups": self._backups(row)})

@@ -15,10 +15,13 @@ from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
 UNENDED, ENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"e", b"f", b"m", b"r"))
-VERIFIED, VERIFIED_LEVEL = SERVERS + b"v", 6
+VERIFIED = SERVERS + b"v"
+VERIFIED_LEVEL = 6
 ALL = b"*"
 """The scope of all servers."""
-ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5
+ID_BYTES = 8
+GROUP_BYTES = 6
+TIME_BYTES = 5
 _PROJECT_BYTES = 6
 SEARCHED_MAX = 16
 """Recovery points that are searched for the successor of a copy, or for the newest that is trusted."""

@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from raftreg.state.context import Context
 from raftreg.state.tables import SERVERS, View
 
-_HOLDERS, _DEPENDENTS = SERVERS + b"x", SERVERS + b"y"
+_HOLDERS = SERVERS + b"x"
+_DEPENDENTS = SERVERS + b"y"
 
 
 def _after(view: View, prefix: bytes) -> Iterator[bytes]:

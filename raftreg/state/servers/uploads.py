@@ -17,7 +17,8 @@ from raftreg.state.tables import View, hash16, pack, unpack_row
 
 # A month of nights. Older backups are recognised by their description alone.
 _COMPARED_MAX = 32
-_DIGEST_BYTES, _TIME_BYTES = 6, 3
+_DIGEST_BYTES = 6
+_TIME_BYTES = 3
 
 
 def is_upload(view: View, image: Image) -> bool:
@@ -28,7 +29,8 @@ def is_upload(view: View, image: Image) -> bool:
     earlier = [*islice(row.images(view), _COMPARED_MAX)] or row.last_copies(view)
     if not earlier or "undeleted_from" in image["properties"] or order(image)[0] < order(earlier[0])[0]:
         return False
-    mark, is_elsewhere = _mark(image), zone_of(image) != zone_of(earlier[0])
+    mark = _mark(image)
+    is_elsewhere = zone_of(image) != zone_of(earlier[0])
     if disk_of(image)[1] > 1 and any(other.get("backup_of") == image["backup_of"] for other in earlier):
         return True  # the recovery point has this disk already
     if not _is_described(image):

@@ -133,13 +133,15 @@ def _is_restorable(verdict: Verdict, source: str | None, target: str) -> bool:
 
 
 def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:
-    last, finding = row.last_copies(view), row.finding
+    last = row.last_copies(view)
+    finding = row.finding
     if (newest := _newest(view, level, row, last)) is None:
         assert finding is not None, "nothing is left of the server"
         server: Server | None = finding["server"], finding["project"]
         zone: str | None = finding["zone"]
     else:
-        server, zone = recovery_points.server_of(newest), zone_of(newest)
+        server = recovery_points.server_of(newest)
+        zone = zone_of(newest)
     assert server is not None, "the newest image is no backup"
     images: dict[str, Image] = {}
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
@@ -179,7 +181,8 @@ def _newest(view: View, level: int, row: Row, last: list[Image]) -> Image | None
 
 
 def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerState | ExemptState:
-    newest, result = verdict.newest, verdict.finding and verdict.finding["result"]
+    newest = verdict.newest
+    result = verdict.finding and verdict.finding["result"]
     if level >= recovery_points.LEVEL:
         if verdict.deleted_s or (result == "deleted" and not row.backups):
             return "deleted"
@@ -217,7 +220,8 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
         images[image["uuid"]] = whole = image | {"locations": locations}
         if level < recovery_points.LEVEL:
             backup = backup_in(whole)
-            backup.status, backup.by_admin = "active", True
+            backup.status = "active"
+            backup.by_admin = True
             apart = {at["zone"] for record in (image, *others) for at in places.separate(view, record, zone)}
         else:
             backup = _backup(view, whole)

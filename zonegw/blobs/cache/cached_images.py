@@ -13,7 +13,8 @@ from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
 from zonegw.records import Image
 
-OPERATOR, POLICY = "operator", "policy"
+OPERATOR = "operator"
+POLICY = "policy"
 
 
 @dataclass(slots=True)

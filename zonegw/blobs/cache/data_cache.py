@@ -324,7 +324,9 @@ class DataCache:
     # Fetching.
 
     def _start(self, expected: Expected) -> Fetch | None:
-        uuid, key, pinned = expected.uuid, expected.key, self._images.is_pinned(expected.uuid)
+        uuid = expected.uuid
+        key = expected.key
+        pinned = self._images.is_pinned(expected.uuid)
         if expected.copies[0].is_lost:
             raise DataUnavailable(f"zone {expected.copies[0].zone} has lost the image's data")
         if (other := self._fetches.get(key)) is not None:

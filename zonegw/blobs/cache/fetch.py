@@ -52,9 +52,13 @@ class Receiver:
     def __init__(
         self, link: Link, own: OwnStores, find: Callable[[str], Image | None], siblings: Siblings | None = None
     ) -> None:
-        self._link, self._own, self._find, self.siblings = link, own, find, siblings
+        self._link = link
+        self._own = own
+        self._find = find
+        self.siblings = siblings
         # Separate places: fetches that wait for a broken link must not hold up what this zone has.
-        self._near, self._far = FairQueue(FETCHES_MAX, "fetches"), FairQueue(FETCHES_MAX, "fetches")
+        self._near = FairQueue(FETCHES_MAX, "fetches")
+        self._far = FairQueue(FETCHES_MAX, "fetches")
         # Until when the siblings are not asked for an image.
         self._doubted: dict[Expected, float] = {}
 
@@ -77,7 +81,8 @@ class Receiver:
 
     def distrust(self, expected: Expected) -> None:
         """Other data came than the image has: the next transfers skip the siblings, and begin with another copy."""
-        now, link = time.monotonic(), self._link
+        now = time.monotonic()
+        link = self._link
         link.distrust(expected.uuid, link.in_order(_there(expected), is_new=False)[0])
         self._doubted = {one: until for one, until in self._doubted.items() if until > now}
         self._doubted[expected] = now + link.limits.fetch_outage_max_s
@@ -90,7 +95,8 @@ class Receiver:
         expected = progress.expected
         for copy in expected.copies:
             while (siblings := self._trusted(expected)) is not None and not progress.is_complete:
-                before, found = progress.offset, await siblings.find(copy.key)
+                before = progress.offset
+                found = await siblings.find(copy.key)
                 if found is not None and found.size == expected.size:
                     body = found.read(before, found.size, self._link.limits.data_chunk_bytes)
                     with suppress(GatewayError):
@@ -103,7 +109,9 @@ class Receiver:
     async def from_zones(self, progress: Progress, *, needs_all: bool = True) -> AsyncGenerator[bytes]:
         """The rest of the data. The image of a server builds on the chunks that this zone has; for other images, and
         for a client that wants only a part, the lists would seldom save what they cost. Raises DataUnavailable."""
-        expected, own, image = progress.expected, self._own, self._find(progress.expected.uuid)
+        expected = progress.expected
+        own = self._own
+        image = self._find(progress.expected.uuid)
         pull = Pull(self._link, _there(expected), expected.size, lambda: progress.wanted, has_begun=progress.has_begun)
         store = min(own.deduplicating, key=lambda name: (name != own.default, name), default=None)
         is_of_server = image is not None and "instance_uuid" in image["properties"]
@@ -123,5 +131,6 @@ async def _counted(progress: Progress, body: AsyncGenerator[bytes]) -> AsyncGene
         async for piece in body:
             if progress.offset + len(piece) > progress.expected.size:
                 raise DataUnavailable("another gateway sent more bytes than the image has")
-            progress.offset, progress.has_begun = progress.offset + len(piece), True
+            progress.offset = progress.offset + len(piece)
+            progress.has_begun = True
             yield piece

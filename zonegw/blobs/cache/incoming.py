@@ -67,7 +67,9 @@ class Fetch:
     """
 
     def __init__(self, expected: Expected, part: Part, disk: Disk, pinned: bool, make_room: Callable[[], None]) -> None:
-        self.expected, self.uuid, self.size = expected, expected.uuid, expected.size
+        self.expected = expected
+        self.uuid = expected.uuid
+        self.size = expected.size
         self.pinned = pinned
         if part.synced and not part.path.is_file():  # an operator has deleted it
             part = replace(part, synced=0)
@@ -78,7 +80,9 @@ class Fetch:
         self.progress = Progress(expected, part.synced)
         self.has_begun = self.verified = False
         self.error: Exception | None = None
-        self._disk, self._lane, self._make_room = disk, disk.lane(), make_room
+        self._disk = disk
+        self._lane = disk.lane()
+        self._make_room = make_room
         self._check = Check(expected)
         self._moved = asyncio.Event()
 

@@ -43,8 +43,10 @@ class Passing:
                 yield piece
 
     async def _pieces(self, start: int, end: int) -> AsyncGenerator[bytes]:
-        progress, has_failed = Progress(self.expected, start, wanted=True), False
-        is_whole, body = end - start == self.size, self._from_any(progress, end)
+        progress = Progress(self.expected, start, wanted=True)
+        has_failed = False
+        is_whole = end - start == self.size
+        body = self._from_any(progress, end)
         try:
             async with aclosing(self.expected.verified(body) if is_whole else body) as pieces:
                 async for piece in pieces:

@@ -77,7 +77,8 @@ class Census:
             yield page
 
     def _page(self, table: str, after: bytes) -> list[Counted]:
-        run, page = self._tables.run, []
+        run = self._tables.run
+        page = []
         for (container,) in run(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, _AT_ONCE):
             sizes = dict(run("SELECT name, size FROM objects WHERE id = ? ORDER BY name", container))
             page.append(Counted(container, sizes, self._live(container)))

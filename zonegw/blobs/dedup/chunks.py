@@ -24,7 +24,9 @@ Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
 # Chunks have about 14 KiB: guests change blocks of 4 to 16 KiB. Other sizes would find none of the stored chunks.
-_CHUNK_MIN_BYTES, _CHUNK_NORMAL_BYTES, CHUNK_MAX_BYTES = 4 << 10, 12 << 10, 64 << 10
+_CHUNK_MIN_BYTES = 4 << 10
+_CHUNK_NORMAL_BYTES = 12 << 10
+CHUNK_MAX_BYTES = 64 << 10
 # In place of the digest of a hole.
 ZEROS = bytes(32)
 _EMPTY = bytes(CHUNK_MAX_BYTES)
@@ -140,7 +142,8 @@ def expand(digest: bytes, size: int, payload: bytes) -> bytes:
 def expand_all(digests: Sequence[bytes], sizes: Sequence[int], payloads: Sequence[bytes]) -> list[bytes] | None:
     """`expand` of many chunks, which gives up the interpreter's lock half as often. None if one is damaged, or this
     build of the library can't do it."""
-    data, are_frames = list(payloads), list(map(lt, map(len, payloads), sizes))
+    data = list(payloads)
+    are_frames = list(map(lt, map(len, payloads), sizes))
     if any(are_frames):
         if "multi_decompress_to_buffer" not in zstandard.backend_features or max(sizes) > CHUNK_MAX_BYTES:
             return None

@@ -25,8 +25,12 @@ class FullPass:
     def __init__(
         self, store: KeptStore, sweep: Sweep, pace: Callable[[int], Awaitable[None]], *, doubts_listing: bool
     ) -> None:
-        self._store, self._sweep, self._pace, self._doubts_listing = store, sweep, pace, doubts_listing
-        self._database, self._name = store.database, store.name
+        self._store = store
+        self._sweep = sweep
+        self._pace = pace
+        self._doubts_listing = doubts_listing
+        self._database = store.database
+        self._name = store.name
 
     async def is_needed(self) -> bool:
         """Whether the store has objects that the database doesn't know. It reads none of them."""
@@ -100,7 +104,8 @@ class FullPass:
                 await self._pace(len(some))
                 listed = {one.id.hex(): one for one in some}
                 async for read in self._store.manifests(listed):
-                    row, found = manifests.get(self._database.read(), read.key), read.description
+                    row = manifests.get(self._database.read(), read.key)
+                    found = read.description
                     if self._sweep.is_in_the_way(read) and not (row and row.is_indexed):
                         await self._store.mark([bytes.fromhex(read.key)], add=UNINDEXED)
                     await census.mark(read.used)
@@ -113,7 +118,8 @@ class FullPass:
     async def _tend(self, packs: list[Counted]) -> int:
         """Of live packs only those that are marked or odd: sweeps have looked at the others whenever they shrank.
         Returns the size that the packs of this store had."""
-        rows, name = self._database.read(), self._name
+        rows = self._database.read()
+        name = self._name
         known = [pack for pack in packs if self._is_known(rows, pack.id)]
         strays = [pack for pack in packs if not pack.live and not self._is_known(rows, pack.id)]
         chosen = [

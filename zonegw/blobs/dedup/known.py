@@ -74,7 +74,10 @@ class Known:
     before an image is built on them."""
 
     def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None, trust: Trust | None) -> None:
-        self._pack_store, self._tables, self._relatives, self._trust = pack_store, tables, relatives, trust
+        self._pack_store = pack_store
+        self._tables = tables
+        self._relatives = relatives
+        self._trust = trust
         self._next_pages: dict[Manifest, int] = {}
         # The position at which each became a parent.
         self._since: dict[Manifest, int] = {}
@@ -205,7 +208,8 @@ class Known:
         for row in self._tables.run(_FIND, prefixes, _PREFIX_BYTES) if self._searchable else ():
             span = Span.of(*row)
             for digest in digests.intersection(span.digests):
-                first, end = span.digests.index(digest), len(span.digests)
+                first = span.digests.index(digest)
+                end = len(span.digests)
                 if (readable := self._readable.get(span.pack)) is not None:
                     end = next((at for at in range(first, end) if not readable >> span.first + at & 1), end)
                 if first < end:
@@ -219,7 +223,8 @@ class Known:
         return parts_of(source, self._find)
 
     def _unverified(self, parts: list[Part]) -> list[bytes]:
-        used, doubted = {part.pack for part in parts if isinstance(part, Span)}, self._pack_store.doubted
+        used = {part.pack for part in parts if isinstance(part, Span)}
+        doubted = self._pack_store.doubted
         return sorted(pack for pack in used if self._readable.get(pack, None if pack in doubted else -1) is None)
 
     def are_final(self, parts: list[Part]) -> bool:

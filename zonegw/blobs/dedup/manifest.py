@@ -16,7 +16,9 @@ from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
 from zonegw.blobs.dedup.samples import BuildSampler
 
 # A download holds two windows. Those of all downloads share a budget, unless each is down to the smallest.
-_WINDOWS_BYTES, _WINDOW_MIN_BYTES, _WINDOW_MAX_BYTES = 8 << 20, 96 << 10, 4 << 20
+_WINDOWS_BYTES = 8 << 20
+_WINDOW_MIN_BYTES = 96 << 10
+_WINDOW_MAX_BYTES = 4 << 20
 # One request reads so many pages: 16 GiB of an image, in at most 2 MiB.
 _PAGES_AT_ONCE = 64
 _EMPTY = bytes(CHUNK_MAX_BYTES)
@@ -43,7 +45,9 @@ class Manifest:
     """Its methods raise Damaged, and DataUnavailable."""
 
     def __init__(self, pack_store: PackStore, description: Description) -> None:
-        self._pack_store, self.description, self.size = pack_store, description, description.size
+        self._pack_store = pack_store
+        self.description = description
+        self.size = description.size
         self._id = bytes.fromhex(description.id)
 
     @classmethod
@@ -107,8 +111,12 @@ class Manifest:
         self, wanted: Iterable[tuple[int, int]], gaps: list[Gap] | None = None
     ) -> AsyncGenerator[list[_Placed]]:
         """The chunks that overlap the ascending ranges, as many at a time as a download may hold."""
-        window, room = list[_Placed](), _WINDOW_MIN_BYTES
-        runs, run_offsets, span, offsets = list[Run](), [0], Span(HOLE, 0, (), ()), [0]
+        window = list[_Placed]()
+        room = _WINDOW_MIN_BYTES
+        runs = list[Run]()
+        run_offsets = [0]
+        span = Span(HOLE, 0, (), ())
+        offsets = [0]
         for start, end in wanted:
             position = start
             while position < min(end, self.size):
@@ -121,12 +129,14 @@ class Manifest:
                 first = bisect_right(offsets, position) - 1
                 last = min(bisect_left(offsets, min(end, position + room)), len(span.sizes))
                 window.append(_Placed(offsets[first], span.part(first, last), position, min(end, offsets[last])))
-                position, room = offsets[last], room - (offsets[last] - offsets[first])
+                position = offsets[last]
+                room = room - (offsets[last] - offsets[first])
                 if room <= 0:
                     yield window
                     await asyncio.sleep(0)
                     share = _WINDOWS_BYTES // max(1, self._pack_store.readers)
-                    window, room = [], min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
+                    window = []
+                    room = min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
         if window:
             yield window
 

@@ -38,7 +38,9 @@ class Bytes:
     """Data of an image. The last chunk is left over, unless the image ends with them."""
 
     def __init__(self, data: bytes, *, is_last: bool) -> None:
-        self._data, self._is_last, self._at = data, is_last, 0
+        self._data = data
+        self._is_last = is_last
+        self._at = 0
 
     def take(self, most: int) -> list[Chunk]:
         chunks = list(islice(chunks_in(self._data, self._at, is_last=self._is_last), most))
@@ -58,7 +60,8 @@ class Entries:
     """A list of an image's chunks. Its new chunks have no data."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
-        self._entries, self._at = entries, 0
+        self._entries = entries
+        self._at = 0
 
     def take(self, most: int) -> list[Chunk]:
         chunks = [Chunk(*entry, _NO_DATA) for entry in self._entries[self._at : self._at + most]]
@@ -82,7 +85,8 @@ def parts_of(source: Source, find: Find) -> list[Part]:
     at_once = 1
     while chunks := source.take(at_once):
         wanted = {chunk.digest for chunk in chunks} - {ZEROS}
-        found, span = find(wanted) if wanted else {}, None
+        found = find(wanted) if wanted else {}
+        span = None
         for chunk in chunks:
             if (span := found.get(chunk.digest)) and span.sizes[0] != chunk.size:  # another zone's list is wrong
                 span = None

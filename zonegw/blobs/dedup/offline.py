@@ -23,7 +23,8 @@ class Directory:
     clear away the unfinished uploads of a running gateway."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._disk = path, Disk(str(path), Limits())
+        self._path = path
+        self._disk = Disk(str(path), Limits())
 
     def _file(self, name: str) -> Path:
         return self._path / name if (self._path / name).exists() else self._path / name[:2] / name

@@ -30,7 +30,8 @@ _KEPT_MAX_BYTES = 24 << 20
 _GAP_MAX_BYTES = 128 << 10
 _READ_MAX_BYTES = 2 << 20
 # For each store: reads, and whole containers that are written or verified.
-_READS_MAX, _WHOLE_MAX = 16, 8
+_READS_MAX = 16
+_WHOLE_MAX = 8
 _SUSPECTS_MAX = 4096
 
 
@@ -107,7 +108,8 @@ class PackStore:
     They stay `doubted` until they are found intact."""
 
     def __init__(self, places: Callable[[], Sequence[Place]], write: Write) -> None:
-        self.places, self._write = places, write
+        self.places = places
+        self._write = write
         self.suspects: set[bytes] = set()
         self.doubted: set[bytes] = set()
         # Whether the zone's database has been compared with the store's objects. Until then it may be an older copy.
@@ -116,7 +118,8 @@ class PackStore:
         self.readers = self.writers = 0
         self._kept: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
         self._kept_bytes = 0
-        self._reads, self._whole = asyncio.Semaphore(_READS_MAX), asyncio.Semaphore(_WHOLE_MAX)
+        self._reads = asyncio.Semaphore(_READS_MAX)
+        self._whole = asyncio.Semaphore(_WHOLE_MAX)
 
     @classmethod
     def at(cls, *places: Place) -> "PackStore":
@@ -225,7 +228,8 @@ class PackStore:
 
     async def chunks(self, container: bytes, slots: Iterable[int]) -> dict[int, bytes]:
         """The verified data in these slots, without those that no copy has intact."""
-        wanted, found = set(slots), dict[int, bytes]()
+        wanted = set(slots)
+        found = dict[int, bytes]()
 
         async def take(copy: Copy, index: Index | None = None) -> bool:
             index = await self._open(copy) if index is None else index
@@ -281,7 +285,8 @@ def _spans(index: Index, slots: list[int]) -> list[list[int]]:
 
 
 def _expanded(index: Index, span: list[int], stored: bytes) -> dict[int, bytes]:
-    offsets, start = index.offsets, index.offsets[span[0]]
+    offsets = index.offsets
+    start = index.offsets[span[0]]
     digests, sizes, _ = zip(*(layout.ROW.unpack_from(index.rows, slot * layout.ROW.size) for slot in span), strict=True)
     payloads = [stored[offsets[slot] - start : offsets[slot + 1] - start] for slot in span]
     if (intact := expand_all(digests, sizes, payloads)) is not None:

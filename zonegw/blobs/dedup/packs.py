@@ -19,7 +19,8 @@ logger = logging.getLogger(__name__)
 
 # The dead part from which a pack is rewritten. It is larger for late generations, so that they last until under a
 # hundredth of the pack is left.
-_DEAD_PART, _LATE_DEAD_PART = 1 / 6, 1 / 2
+_DEAD_PART = 1 / 6
+_LATE_DEAD_PART = 1 / 2
 _SLOTS_AT_ONCE = 128
 # Counts that have so many leading bits in common differ by less than a sixteenth.
 _LEADING_BITS = 5
@@ -54,7 +55,10 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
 async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
     """Delete a pack without live chunks, and rewrite one that is wasteful or damaged. Returns by how many bytes that
     has changed the store. Raises Damaged if a live chunk can't be read, StorageFull, DataUnavailable."""
-    pack_store, size, kept, generation = store.pack_store, 0, None, None
+    pack_store = store.pack_store
+    size = 0
+    kept = None
+    generation = None
     sizes = pack.sizes or ({} if pack.live else await _sizes(pack_store, pack.id))
     index = await pack_store.index_with(pack.id, pack.live) if sizes or pack.live else None
     if index is not None and not store.has_written(index.description):
@@ -74,7 +78,8 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
             # Of two generations, the later one is written again: an interrupted write may have left too few copies.
             lowest = names.index(max(sizes)) + (len(sizes) == 1)
             generation = await generations.reserve(store, pack.id, lowest, COMPLETE)
-            size, kept = await _write(store, draft, generation), names[generation]
+            size = await _write(store, draft, generation)
+            kept = names[generation]
     for name in sorted(sizes.keys() - {kept}):
         await pack_store.delete(name)
     with store.database.transaction() as txn:
@@ -113,10 +118,12 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
     """Write a further generation with the readable chunks, and the data of lost ones. Images need the `lacked` slots.
     The damaged generation stays until no image needs what it lists. Returns by how many bytes that has changed the
     store. Raises as `tend` does."""
-    pack_store, names = store.pack_store, layout.names_of(pack)
+    pack_store = store.pack_store
+    names = layout.names_of(pack)
     if not (sizes := await _sizes(pack_store, pack)):
         raise Damaged(f"pack {pack.hex()} is missing")
-    rows, slots = await entries_of(pack_store, pack), readable | sum(1 << slot for slot in brought)
+    rows = await entries_of(pack_store, pack)
+    slots = readable | sum(1 << slot for slot in brought)
     if level.in_force(store.database.read()) < _LOST_SLOTS_LEVEL:
         rows = {slot: entry for slot, entry in rows.items() if slots >> slot & 1}
     is_complete = not lacked & ~slots

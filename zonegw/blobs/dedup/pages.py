@@ -6,7 +6,9 @@ from zonegw.blobs.dedup.chunks import ZEROS, compress
 from zonegw.blobs.dedup.layout import HOLE, RUN, Span
 from zonegw.blobs.dedup.scratch import Draft
 
-PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
+PAGE_RUNS = 1024
+_PAGE_BYTES = 256 << 20
+_RUN_BYTES = 64 << 20
 
 
 class Pages:
@@ -17,8 +19,11 @@ class Pages:
         self.ends: list[int] = []
         self._page = bytearray()
         self._page_start = self._run_start = self._end = 0
-        self._pack, self._first, self._slots = HOLE, 0, 0
-        self._digest, self._zeros = blake3(), 0
+        self._pack = HOLE
+        self._first = 0
+        self._slots = 0
+        self._digest = blake3()
+        self._zeros = 0
 
     def add(self, span: Span) -> None:
         self._end_hole()
@@ -37,7 +42,8 @@ class Pages:
     def _extend(self, pack: bytes, first: int, slots: int, size: int) -> None:
         if pack != self._pack or first != self._first + self._slots or self._end - self._run_start >= _RUN_BYTES:
             self.end_run()
-            self._pack, self._first = pack, first
+            self._pack = pack
+            self._first = first
         self._slots += slots
         self._end += size
 

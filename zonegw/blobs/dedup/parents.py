@@ -19,11 +19,13 @@ from zonegw.records import Image, TrashRow
 from zonegw.stores.interface import is_key
 
 # Two of a server, since the last may be of another kind: a snapshot between backups, or another disk format.
-_OF_SERVER, _OF_PROJECT = 2, 3
+_OF_SERVER = 2
+_OF_PROJECT = 3
 # Of a series. Some of its images may be unfinished, or another project's by now.
 _SEARCHED_MAX = 32
 # A week's backups of a thousand servers. Their samples take up to 20 MiB of a temporary table.
-_RELATIVES_MAX, _RELATIVES_AT_ONCE = 8192, 128
+_RELATIVES_MAX = 8192
+_RELATIVES_AT_ONCE = 128
 # Of the builds with one sample. The latest may be deactivated, or have lost its data.
 _OF_SAMPLE = 4
 
@@ -59,7 +61,8 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
     """The keys of the server's nearest images in the store, and of its base image if it was rebuilt since; else of its
     base image and the project's nearest. A build also has the nearest build that was stored under its name, and an
     interrupted copy has its checkpoint."""
-    owner, properties = image.get("owner"), image.get("properties") or {}
+    owner = image.get("owner")
+    properties = image.get("properties") or {}
 
     def nearest(count: int, in_series: str) -> list[tuple[str, str]]:
         """Images with lost data don't count: some of their chunks may be left, or none."""
@@ -112,7 +115,8 @@ def latest_build(
     rows: Callable[[], Txn], zone: str, store: str, owner: str | None, digests: Iterable[bytes], tried: Container[str]
 ) -> tuple[str, str] | None:
     """UUID and key of the project's latest build that has a sample among these chunks, except for the `tried` keys."""
-    read, of_project = rows(), series.name(store, owner, None)
+    read = rows()
+    of_project = series.name(store, owner, None)
     by_creation = {
         entry.partition(".")[2]
         for sample in set(samples.eligible(digests))

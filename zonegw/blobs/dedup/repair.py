@@ -36,7 +36,9 @@ class Repair:
     and `released`. Set `is_stale` to have all damage examined again."""
 
     def __init__(self, store: KeptStore) -> None:
-        self._store, self._database, self._name = store, store.database, store.name
+        self._store = store
+        self._database = store.database
+        self._name = store.name
         self.damaged_copies = self.withheld = self.released = 0
         self.is_stale = False
         self._damage: dict[bytes, _Damage] = {}
@@ -134,7 +136,8 @@ class Repair:
 
     async def _heal(self, family: str) -> None:
         """A backup doesn't build on lost chunks. So the latest one has them again, if the server still does."""
-        members, pack_store = manifests.members(self._database.read(), family), self._store.pack_store
+        members = manifests.members(self._database.read(), family)
+        pack_store = self._store.pack_store
         latest = max(members, key=lambda key: members[key].serial, default="")
         if latest not in self._lacks or latest in self._searched or self.is_stale:
             return

@@ -19,7 +19,8 @@ from zonegw.blobs.dedup.layout import Description, Span, upload_of
 SAMPLE_BYTES = 6
 # Where there are more, those stay that stand for the most chunks.
 _SAMPLES_MAX = 128
-_GAP_MIN_CHUNKS, _GAP_DIVISOR = 4, 8
+_GAP_MIN_CHUNKS = 4
+_GAP_DIVISOR = 8
 # Only chunks whose digest begins with a lower byte are samples of builds. So an upload looks up one new chunk in eight.
 _ELIGIBLE_BELOW = 32
 # Each sample of a build is a row: 40 to 80 for 1 GiB, and at most 150 for 1 TiB.
@@ -37,7 +38,8 @@ class Sampler:
 
     def add(self, pack: bytes, *digests: bytes) -> None:
         counts = self._counts.setdefault(upload_of(pack), [0, 1])
-        before, counts[0] = counts[0], counts[0] + len(digests)
+        before = counts[0]
+        counts[0] = counts[0] + len(digests)
         while (number := counts[1]) <= counts[0]:
             counts[1] += max(_GAP_MIN_CHUNKS, number // _GAP_DIVISOR)
             heapq.heappush(self._taken, (number, digests[number - before - 1][:SAMPLE_BYTES]))
@@ -57,9 +59,11 @@ class BuildSampler:
     added to the store, which distinguish it from earlier builds."""
 
     def __init__(self, manifest: Description) -> None:
-        self._upload, self._taken = bytes.fromhex(manifest.id), {of_name(manifest.name or "")}
+        self._upload = bytes.fromhex(manifest.id)
+        self._taken = {of_name(manifest.name or "")}
         # The eligible chunks so far, and the number of the next one to take.
-        self._all, self._added = [0, 1], [0, 1]
+        self._all = [0, 1]
+        self._added = [0, 1]
 
     def add(self, span: Span) -> None:
         for sample in eligible(span.digests):

@@ -37,7 +37,8 @@ class Tables:
     """An SQLite database for one thread at a time. It is made when it is first used."""
 
     def __init__(self, directory: Path, schema: str) -> None:
-        self._directory, self._schema = directory, schema
+        self._directory = directory
+        self._schema = schema
         self._connection: sqlite3.Connection | None = None
 
     def run(self, statement: str, *values: object) -> list[Any]:

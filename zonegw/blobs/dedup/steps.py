@@ -93,7 +93,10 @@ class NoteSuspects(Step[None]):
 
 class ManifestSteps:
     def __init__(self, store: Store, catalogue: Catalogue, zone: str, pack_stores: Mapping[str, PackStore]) -> None:
-        self._store, self._catalogue, self._zone, self._pack_stores = store, catalogue, zone, pack_stores
+        self._store = store
+        self._catalogue = catalogue
+        self._zone = zone
+        self._pack_stores = pack_stores
 
     def handlers(self) -> Handlers:
         return {
@@ -106,16 +109,19 @@ class ManifestSteps:
         }
 
     async def _begin(self, step: BeginManifest) -> Plan | None:
-        arrival, key = _held(self._store.read(), step.ticket), step.ticket.key
+        arrival = _held(self._store.read(), step.ticket)
+        key = step.ticket.key
         if arrival.get("is_staged"):  # inspectors and qemu-img need a file
             return None
-        description, parents = Description(key, self._zone, step.store, image=arrival["uuid"]), []
+        description = Description(key, self._zone, step.store, image=arrival["uuid"])
+        parents = []
         if (image := self._catalogue.get(self._store.read(), arrival["uuid"])) is not None:
             description.name, description.owner = image["name"], image["owner"]
             description.created_us, description.server = image["created_at"], server_disks.lineage(image["properties"])
             parents = parents_of(self._store.read(), self._zone, step.store, image)
         with self._store.transaction() as txn:
-            entries, family = entries_of(description), family_of(description)
+            entries = entries_of(description)
+            family = family_of(description)
             row = manifests.get(txn, key) or manifests.begin(txn, step.store, key, parents, entries, family)
             if not manifests.is_writing(txn, key, row):  # another zone may send a key a second time
                 return None
@@ -146,7 +152,8 @@ class ManifestSteps:
 
     async def _checkpoint(self, step: NoteCheckpoint) -> None:
         with self._store.transaction() as txn:
-            uuid, row = _held(txn, step.ticket)["uuid"], manifests.get(txn, step.ticket.key)
+            uuid = _held(txn, step.ticket)["uuid"]
+            row = manifests.get(txn, step.ticket.key)
             manifests.written(txn, step.store, step.key, 0, 0)
             if manifests.is_written(txn, step.store, step.key):  # unless a full pass has taken it for a remnant
                 manifests.change(txn, step.key, verified_us=step.verified_us)

@@ -37,7 +37,9 @@ class Sweep:
     It `is_waiting` if something is left that only running uploads or a partition hold up."""
 
     def __init__(self, store: KeptStore) -> None:
-        self._store, self._database, self._name = store, store.database, store.name
+        self._store = store
+        self._database = store.database
+        self._name = store.name
         self.is_waiting = False
         # The manifests that can't be read, by key, each with what to do about it.
         self.unreadable: dict[str, str] = {}
@@ -81,7 +83,9 @@ class Sweep:
 
     async def remove_deleted(self) -> bool:
         """Mark the packs in which chunks may die as due, and remove some manifests. Returns whether more may wait."""
-        removals, pinned, self.is_waiting = 0, set[str](), False
+        removals = 0
+        pinned = set[str]()
+        self.is_waiting = False
         async with aclosing(self._store.marked(DELETED)) as keys:
             async for key in keys:
                 if (row := manifests.get(self._database.read(), key)) is None or not row.is_deleted:
@@ -96,11 +100,15 @@ class Sweep:
 
     async def _remove(self, first: Read) -> None:
         """With the other deleted ones of its family."""
-        store, database = self._store, self._database
+        store = self._store
+        database = self._database
         family = "" if first.description is None else family_of(first.description)
-        members, pinned = manifests.members(database.read(), family), self._pinned()
+        members = manifests.members(database.read(), family)
+        pinned = self._pinned()
         gone = {key for key, row in members.items() if row.is_deleted and key not in pinned} | {first.key}
-        freed, kept, unread = dict(first.used), dict[bytes, Slots](), set() if first.description else {first.key}
+        freed = dict(first.used)
+        kept = dict[bytes, Slots]()
+        unread = set() if first.description else {first.key}
         async for read in store.manifests(sorted(members.keys() - {first.key})):
             layout.unite(freed if read.key in gone else kept, read.used)
             unread |= set() if read.description else {read.key}
@@ -117,7 +125,9 @@ class Sweep:
 
     async def _remove_one(self, key: str, *, is_unread: bool) -> None:
         """Only a listing finds the packs of an upload without a manifest."""
-        store, database, listed = self._store, self._database, dict[str, int]()
+        store = self._store
+        database = self._database
+        listed = dict[str, int]()
         row = manifests.get(database.read(), key) or manifests.Row(self._name)
         for place in store.pack_store.places() if is_unread or row.size is None else ():
             async with aclosing(place.names(key)) as names:
@@ -138,8 +148,12 @@ class Sweep:
         """Give a manifest of this store the rows that it lacks."""
         if read.description is None or not self._store.has_written(read.description):
             return
-        key, found, family, rows = read.key, read.description, family_of(read.description), self._database.read()
-        row, uploads = manifests.get(rows, key), set(map(layout.upload_of, read.used))
+        key = read.key
+        found = read.description
+        family = family_of(read.description)
+        rows = self._database.read()
+        row = manifests.get(rows, key)
+        uploads = set(map(layout.upload_of, read.used))
         if row and row.size is not None and row.is_indexed and not users.lacking(rows, family, key, uploads):
             return
         with self._database.transaction() as txn:
@@ -154,7 +168,8 @@ class Sweep:
 
     def is_in_the_way(self, read: Read) -> bool:
         """Whether a manifest can't be read, and may come back: then any chunk may be one of its own."""
-        rows, key = self._database.read(), read.key
+        rows = self._database.read()
+        key = read.key
         if read.description is not None or not (read.is_damaged or self._is_expected(key)):
             self.unreadable.pop(key, None)
             return False
@@ -209,10 +224,12 @@ class Sweep:
 
     async def free_due(self) -> None:
         """The database must have a row for each manifest in the store (`FullPass.is_needed`)."""
-        self._no_room, after = None, b""
+        self._no_room = None
+        after = b""
         if await self._index():
             while due := list(islice(DUE.of(self._database.read(), self._name, after), _PACKS_AT_ONCE)):
-                live, after = await self._live(due), due[-1]
+                live = await self._live(due)
+                after = due[-1]
                 await self.confirm()
                 await self.tend(packs.Counted(pack, {}, slots) for pack, slots in live.items())
 
@@ -220,7 +237,8 @@ class Sweep:
         """The live slots of those packs that can be dealt with now."""
         readers: dict[bytes, frozenset[str]] = {}
         for upload, group in groupby(due, layout.upload_of):
-            some, rows = list(group), self._database.read()
+            some = list(group)
+            rows = self._database.read()
             is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in some)
             families = list(islice(users.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
             if (row := manifests.get(rows, upload.hex())) and not (is_damaged and row.size and row.is_indexed):

@@ -28,10 +28,13 @@ logger = logging.getLogger(__name__)
 
 LOOK_S = 1.0
 # A full pass, or a round of repair, is followed by a rest of so many times as long as it took.
-_REST, _REST_MAX_S = 4, 3600.0
-_RETRY_S, _RETRY_MAX_S = 2.0, 300.0
+_REST = 4
+_REST_MAX_S = 3600.0
+_RETRY_S = 2.0
+_RETRY_MAX_S = 300.0
 # A full pass comes weekly, and whenever so many manifests have been removed for each one that it must read.
-_PASS_PERIOD_US, _PASS_REMOVALS = 7 * 86_400_000_000, 8
+_PASS_PERIOD_US = 7 * 86_400_000_000
+_PASS_REMOVALS = 8
 # Manifests that a full pass reads, and packs that it frees.
 _PASS_OBJECTS_PER_S = 200
 # After this time a leader looks once whether a store without the setting has manifests that the database has lost.
@@ -53,8 +56,13 @@ class Upkeep:
         has_rivals: Callable[[], bool],
         deletions: Deletions,
     ) -> None:
-        self._db, self._database, self._own, self._findings = db, db.store, own, findings
-        self._ask, self._has_rivals, self._deletions = ask, has_rivals, deletions
+        self._db = db
+        self._database = db.store
+        self._own = own
+        self._findings = findings
+        self._ask = ask
+        self._has_rivals = has_rivals
+        self._deletions = deletions
         self._problems: dict[str, str | None] = {}
         # By store, its `chores` when the last complete sweep began.
         self._done: dict[str, int] = {}
@@ -100,7 +108,8 @@ class Upkeep:
 
     async def _follow(self, name: str) -> None:
         """A gateway that has followed a leader with a complete database has one too, as long as it runs."""
-        pack_store, backoff = self._own.pack_stores[name], Backoff(LOOK_S, _RETRY_MAX_S)
+        pack_store = self._own.pack_stores[name]
+        backoff = Backoff(LOOK_S, _RETRY_MAX_S)
         while not pack_store.is_accounted:
             await asyncio.sleep(LOOK_S)
             if self._own.deduplicates(name) or name in manifests.usage(self._database.committed()):
@@ -110,7 +119,8 @@ class Upkeep:
 
     async def _lead(self, name: str) -> None:
         await self._until_used(name)
-        own, writer = self._own, self._database.writer
+        own = self._own
+        writer = self._database.writer
         store = KeptStore(self._database, own.pack_stores[name], own.scratch, own.zone, name)
         repair = Repair(store)
         async with asyncio.TaskGroup() as group:
@@ -133,7 +143,9 @@ class Upkeep:
 
     async def _repair(self, store: KeptStore, repair: Repair) -> None:
         """Further damage ends a rest: downloads break off until their images are withheld."""
-        own, backoff, due_at = self._own, Backoff(_RETRY_S, _RETRY_MAX_S), 0.0
+        own = self._own
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
+        due_at = 0.0
         while True:
             await asyncio.sleep(LOOK_S)
             if (began := time.monotonic()) < due_at and not repair.has_news():
@@ -155,12 +167,12 @@ class Upkeep:
                 repair.withheld = repair.released = repair.damaged_copies = 0
 
     async def _sweep(self, store: KeptStore, repair: Repair) -> None:
-        sweeper, backoff, name = (
-            _Sweeper(self._db, store, repair, self._own, self._deletions),
-            Backoff(_RETRY_S, _RETRY_MAX_S),
-            store.name,
-        )
-        seen, due_at, has_more = None, 0.0, False
+        sweeper = _Sweeper(self._db, store, repair, self._own, self._deletions)
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
+        name = store.name
+        seen = None
+        due_at = 0.0
+        has_more = False
         while True:
             await asyncio.sleep(0 if has_more else LOOK_S)
             chores = manifests.usage(self._database.read()).get(name, manifests.Usage()).chores
@@ -210,11 +222,15 @@ class _Sweeper:
 
     def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores, deletions: Deletions) -> None:
         self._deletions = deletions
-        self._db, self._store, self._repair, self.sweep = db, store, repair, Sweep(store)
+        self._db = db
+        self._store = store
+        self._repair = repair
+        self.sweep = Sweep(store)
         lags = own.get(store.name).kind == "swift"
         self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
         self._lists_lag_until = time.monotonic() + _DISCOVER_S * lags
-        self._rests_until, self._is_first = 0.0, True
+        self._rests_until = 0.0
+        self._is_first = True
 
     @property
     def is_waiting(self) -> bool:
@@ -222,12 +238,14 @@ class _Sweeper:
 
     async def take_turn(self) -> bool:
         """Returns whether there is more to do at once. Raises GatewayError and OSError."""
-        store, sweep = self._store, self.sweep
+        store = self._store
+        sweep = self.sweep
         if self._is_first:
             await sweep.catch_up()
         await sweep.spare_last_copies(self._deletions)
         self._end_checkpoints()
-        has_more, began = await sweep.remove_deleted(), time.monotonic()
+        has_more = await sweep.remove_deleted()
+        began = time.monotonic()
         await sweep.look_again()
         has_due = any(manifests.DUE.of(store.database.read(), store.name))
         is_in_doubt = not store.pack_store.is_accounted and (has_due or self._is_first)
@@ -242,7 +260,8 @@ class _Sweeper:
         return has_more
 
     def _is_pass_due(self) -> bool:
-        rows, name = self._store.database.read(), self._store.name
+        rows = self._store.database.read()
+        name = self._store.name
         if (last := manifests.last_pass(rows, name)) is None:
             return True
         images = manifests.usage(rows).get(name, manifests.Usage()).images
@@ -250,7 +269,8 @@ class _Sweeper:
 
     async def _full_pass(self) -> None:
         """One that is asked for meanwhile follows it."""
-        database, name = self._store.database, self._store.name
+        database = self._store.database
+        name = self._store.name
         self._repair.is_stale = True
         with database.transaction() as txn:
             manifests.set_pass(txn, name, manifests.Pass(0, 0))
@@ -261,7 +281,8 @@ class _Sweeper:
 
     def _end_checkpoints(self) -> None:
         """Those of images that are gone, or that no copy has gone on with."""
-        database, name = self._store.database, self._store.name
+        database = self._store.database
+        name = self._store.name
         for uuid in manifests.with_checkpoints(database.read(), name):
             begun = manifests.checkpoint(database.read(), name, uuid)
             is_old = begun is not None and abs(self._db.now_us() - begun.written_us) > KEEP_S * 1e6

@@ -29,11 +29,14 @@ from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import mint_key
 
 # One request writes a pack to S3, and its index is small enough for each download to have one.
-PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
+PACK_BYTES = 8 << 20
+_PACK_SLOTS = 2048
 # A copy writes a checkpoint whenever it has stored so much.
 CHECKPOINT_BYTES = 128 << 20
 # What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
-_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 4 << 20
+_PENDING_BYTES = 16 << 20
+_BATCH_MIN_BYTES = 128 << 10
+_BATCH_MAX_BYTES = 4 << 20
 # So many uploads of a store keep their two packs in memory. With more, all use temporary files.
 _IN_MEMORY_WRITERS_MAX = 2
 # It is never written, so it takes no memory.
@@ -115,8 +118,12 @@ class _Writer:
     def __init__(
         self, pack_store: PackStore, directory: Path, description: Description, known: Known, options: Options
     ) -> None:
-        self._pack_store, self._directory, self._description, self._known = pack_store, directory, description, known
-        self._options, self._sampler = options, Sampler()
+        self._pack_store = pack_store
+        self._directory = directory
+        self._description = description
+        self._known = known
+        self._options = options
+        self._sampler = Sampler()
         self._build_sampler = None if description.server else BuildSampler(description)
         self._pages = Pages(Draft(directory, bytes.fromhex(description.id)))
         # The last pack is being filled. One more may be on its way to the store.
@@ -129,7 +136,8 @@ class _Writer:
     # From bytes.
 
     async def write(self, body: AsyncIterator[bytes]) -> Written:
-        md5, sha512 = Digest("md5"), Digest("sha512")
+        md5 = Digest("md5")
+        sha512 = Digest("sha512")
         digesting: deque[tuple[Future[None], Future[None]]] = deque()
         async for batch in batches(_sharing_zeros(body), self._batch_bytes):
             size = sum(map(len, batch))
@@ -203,7 +211,8 @@ class _Writer:
             if isinstance(part, Chunk) and part.digest != ZEROS and first.setdefault(part.digest, number) == number:
                 wanted.append((wanted.pop()[0] if wanted and wanted[-1][1] == offset else offset, offset + part.size))
             offset += size_of(part)
-        done, new = 0, dict[bytes, Span]()
+        done = 0
+        new = dict[bytes, Span]()
         async with aclosing(image.read(wanted)) as body:
             async for batch in batches(body, self._batch_bytes):
                 done = await on_disk(self._append_received, parts, done, first, batch, new)
@@ -214,7 +223,8 @@ class _Writer:
         self, parts: list[Part], done: int, first: dict[bytes, int], batch: list[bytes], new: dict[bytes, Span]
     ) -> int:
         """Append the parts after those that are `done`, as far as their data have come; returns how many are done."""
-        ready, held = list[Part](), memoryview(b"".join([self._tail, *batch]))
+        ready = list[Part]()
+        held = memoryview(b"".join([self._tail, *batch]))
         for number in range(done, len(parts)):
             if isinstance(part := parts[number], Chunk) and first.get(part.digest) == number:
                 if len(held) < part.size:
@@ -231,7 +241,8 @@ class _Writer:
 
     def _append(self, parts: list[Part], new: dict[bytes, Span]) -> None:
         """`new` has the chunks that were stored since the parts were looked up."""
-        pack_bytes, before = self._pack_bytes(), {pack.id: pack.slots for pack in self._packs}
+        pack_bytes = self._pack_bytes()
+        before = {pack.id: pack.slots for pack in self._packs}
         for part in parts:
             if isinstance(part, Span):
                 span = part
@@ -258,7 +269,8 @@ class _Writer:
 
     def _pack_bytes(self) -> int:
         """Packs get smaller where their drafts would fill the disk. Raises StorageFull."""
-        free, reserve_bytes = free_bytes(self._directory), self._options.reserve_bytes
+        free = free_bytes(self._directory)
+        reserve_bytes = self._options.reserve_bytes
         if free < reserve_bytes // 2:
             raise StorageFull("this gateway has no room to buffer the upload", cause=f"{self._directory} is full")
         return PACK_BYTES if free > 2 * reserve_bytes else PACK_BYTES // 16
@@ -293,7 +305,8 @@ class _Writer:
         """Write a manifest of the image's beginning; returns its key."""
         await self._send_all()
         await on_disk(self._pages.end_run, True)
-        key, self._checkpoint_bytes = mint_key(), self._stored_bytes
+        key = mint_key()
+        self._checkpoint_bytes = self._stored_bytes
         with closing(Draft(self._directory, bytes.fromhex(key))) as draft:
             await on_disk(self._pages.draft.copy_to, draft)
             await draft.store(

@@ -23,7 +23,8 @@ from zonegw.stores.interface import DEFAULT_STORE, Target
 
 TABLE = "uploads"
 # Receipts are rows of the table `meta` between these keys.
-_RECEIPTS, _RECEIPTS_END = b"receipt.", b"receipt/"
+_RECEIPTS = b"receipt."
+_RECEIPTS_END = b"receipt/"
 
 
 class Ticket(msgspec.Struct, frozen=True):

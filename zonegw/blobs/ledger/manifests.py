@@ -16,7 +16,10 @@ import msgspec
 from zonegw.blobs.ledger import series, users
 from zonegw.database.store import Txn
 
-_ROWS, _TOTALS, _PASSES, _CHECKPOINTS = b"dedup.key.", b"dedup.store.", b"dedup.pass.", b"dedup.checkpoint."
+_ROWS = b"dedup.key."
+_TOTALS = b"dedup.store."
+_PASSES = b"dedup.pass."
+_CHECKPOINTS = b"dedup.checkpoint."
 
 
 class Row(msgspec.Struct):
@@ -81,9 +84,11 @@ class Marks:
 # Packs and manifests that a gateway has found damaged or missing.
 DAMAGED = Marks(b"dedup.damaged.")
 # Manifests that a sweep must remove; and those that it must read, since `users` lacks them.
-DELETED, UNINDEXED = Marks(b"dedup.deleted."), Marks(b"dedup.unindexed.")
+DELETED = Marks(b"dedup.deleted.")
+UNINDEXED = Marks(b"dedup.unindexed.")
 # Packs in which chunks may have died: those for the next sweep, and those for the next full pass.
-DUE, DEFERRED = Marks(b"dedup.due."), Marks(b"dedup.deferred.")
+DUE = Marks(b"dedup.due.")
+DEFERRED = Marks(b"dedup.deferred.")
 
 
 def get(txn: Txn, key: str) -> Row | None:

@@ -19,7 +19,8 @@ TABLE = "owners"
 # Images that are remembered of those that had the same data, one after the other.
 _BEFORE_MAX = 16
 # Damaged objects have rows of the table `meta` between these keys.
-_DAMAGED, _DAMAGED_END = b"damaged.", b"damaged/"
+_DAMAGED = b"damaged."
+_DAMAGED_END = b"damaged/"
 
 
 def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:

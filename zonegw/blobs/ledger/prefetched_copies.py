@@ -11,7 +11,8 @@ from zonegw.records import Image, Location
 def replace(txn: Txn, catalogue: Catalogue, garbage: Garbage, image: Image, new: Location | None, ground: str) -> None:
     """Give the image this prefetched copy, or none. `ground` is logged with the removal of the previous one."""
     uuid = image["uuid"]
-    row, old = prefetched.get(txn, uuid), prefetched.location(txn, uuid)
+    row = prefetched.get(txn, uuid)
+    old = prefetched.location(txn, uuid)
     if old is not None and (new is None or new["key"] != old["key"]):
         garbage.discard(txn, [old], ground)
         garbage.note_spare(txn, old["key"])

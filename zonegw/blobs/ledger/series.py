@@ -66,7 +66,8 @@ def remove(txn: Txn, entries: list[str]) -> None:
 
 def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
     """UUIDs and keys: backwards from that time, then forwards."""
-    first, middle = _ENTRIES + series.encode(), _ENTRIES + entry(series, created_us + 1, "", "").encode()
+    first = _ENTRIES + series.encode()
+    middle = _ENTRIES + entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):
         for found, _ in txn.scan("meta", start, end, reverse=reverse):
             yield image_of(found.decode())

@@ -41,7 +41,8 @@ class StagedData:
 
     def follow(self, txn: Txn, key: bytes) -> None:
         """Another gateway of the group has changed this row."""
-        uuid, row = str(UUID(bytes=key)), txn.row("staged", key)
+        uuid = str(UUID(bytes=key))
+        row = txn.row("staged", key)
         self._staged.pop(uuid, None)
         if row is not None:
             self._staged[uuid] = row

@@ -37,7 +37,8 @@ class Trash:
     """
 
     def __init__(self, clock: RunningClock, rules: DeletionRules, zone: str) -> None:
-        self.clock, self._zone = clock, zone
+        self.clock = clock
+        self._zone = zone
         self._delay_ms = int(rules.delay_h * HOUR_MS)
         self._strangers_delay_ms = max(self._delay_ms, int(rules.strangers_delay_h * HOUR_MS))
         self._on_last_copy: Callable[[], None] = lambda: None
@@ -48,7 +49,8 @@ class Trash:
     def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
         """Keep the data of a deleted image; False if no delay holds for them. A second delete of the image does not
         extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`."""
-        is_replica, keep_ms = self._zone in replicas.of(image), replicas.keep_s(image, self._zone) * 1000
+        is_replica = self._zone in replicas.of(image)
+        keep_ms = replicas.keep_s(image, self._zone) * 1000
         delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
         may_be_last = replicas.may_be_last(image, self._zone)
         evidence = Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)
@@ -225,7 +227,8 @@ def _add(txn: Txn, trashed: TrashRow) -> None:
 def _count(txn: Txn, trashed: TrashRow, sign: int) -> None:
     if (size := trashed.get("kept_bytes")) is None:
         return
-    owner, share = trashed["image"]["owner"], Kept(1, size, size * is_last(trashed))
+    owner = trashed["image"]["owner"]
+    share = Kept(1, size, size * is_last(trashed))
     sums = [had + sign * more for had, more in zip(kept_by(txn, owner), share, strict=True)]
     if sums[0] > 0:
         txn.put_row("meta", _sums_key(owner), sums)

@@ -37,11 +37,13 @@ class Unregistered:
     """Notes such copies, and keeps them in the catalogue."""
 
     def __init__(self, zone: str, catalogue: Catalogue) -> None:
-        self._zone, self._catalogue = zone, catalogue
+        self._zone = zone
+        self._catalogue = catalogue
 
     def arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
         """The registry's image as the catalogue is to have it."""
-        uuid, row = image["uuid"], row_of(txn, image["uuid"])
+        uuid = image["uuid"]
+        row = row_of(txn, image["uuid"])
         trashed: TrashRow | None = txn.row("graves", key_of(uuid))
         if row is None and trashed is None and not in_new_epoch:
             return image
@@ -130,7 +132,8 @@ class Unregistered:
 
     def _with(self, image: Image, record: Image, own: list[Location]) -> Image:
         """The image with these locations, and with the protection and the data that the record has."""
-        zone, named = self._zone, {at["key"] for at in image["locations"]}
+        zone = self._zone
+        named = {at["key"] for at in image["locations"]}
         image = image | {"locations": [*image["locations"], *(at for at in own if at["key"] not in named)]}
         if image["status"] not in WITH_DATA:
             fields = cast("dict[str, Any]", record)

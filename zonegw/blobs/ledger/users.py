@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator
 
 from zonegw.database.store import Txn
 
-_USES, _MEMBERS = b"dedup.used.", b"dedup.family."
+_USES = b"dedup.used."
+_MEMBERS = b"dedup.family."
 
 
 def below(txn: Txn, prefix: bytes, after: str = "") -> Iterator[str]:

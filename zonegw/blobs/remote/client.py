@@ -143,7 +143,8 @@ class InterzoneClient:
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
-        endpoints, limits = self.endpoints(zone), self._limits
+        endpoints = self.endpoints(zone)
+        limits = self._limits
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.

@@ -85,7 +85,8 @@ def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[
 
 async def _joined(pull: Pull, run: _Run, stored: list[bytes | None]) -> bytes:
     """The data of a run. Chunks that were collected or damaged meanwhile are fetched after all."""
-    found, starts = iter(stored), accumulate((entry.size for entry in run.entries), initial=run.start)
+    found = iter(stored)
+    starts = accumulate((entry.size for entry in run.entries), initial=run.start)
     parts = [bytes(entry.size) if entry.digest == ZEROS else next(found) for entry in run.entries]
     lacking = [span for span, part in zip(pairwise(starts), parts, strict=True) if part is None]
     fetched = BytesIO(b"".join([piece async for piece in pull.fetch(lacking)]))

@@ -74,7 +74,8 @@ class Expected(msgspec.Struct, frozen=True):
 def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None = None) -> Expected:
     """All that is known from the first usable location, and from those that don't contradict it. Raises
     DataUnavailable if none is usable."""
-    problem, copies = "the image has no data in any zone", []
+    problem = "the image has no data in any zone"
+    copies = []
     size = sha512 = md5 = None
     spare = [at["key"] for at in locations if "prefetched" in at and at["status"] == "active"][1:]
     left_out = random.sample(spare, max(0, len(spare) - _SPARE_SOURCES_MAX))
@@ -86,7 +87,9 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
         elif at["zone"] is None or own_size is None:
             problem = f"zone or size of the data {at['key']} are not known"
         elif all(known is None or own is None or known == own for known, own in pairs):
-            size, sha512, md5 = own_size, sha512 or at["sha512"], md5 or at["md5"]
+            size = own_size
+            sha512 = sha512 or at["sha512"]
+            md5 = md5 or at["md5"]
             copies.append(Copy(at["zone"], at["key"], at.get("status", "active") != "active"))
     if size is None:
         raise DataUnavailable(problem)
@@ -97,7 +100,8 @@ class Check:
     """Digests of received bytes. The md5 is computed only if no sha512 is known."""
 
     def __init__(self, expected: Expected) -> None:
-        self._expected, self.size = expected, 0
+        self._expected = expected
+        self.size = 0
         self._sha512 = hashlib.sha512()
         self._md5 = None if expected.sha512 else hashlib.md5(usedforsecurity=False)
 
@@ -109,6 +113,7 @@ class Check:
 
     def verified(self) -> tuple[str, str | None]:
         """sha512 and md5 of all bytes. Raises WrongData."""
-        sha512, md5 = self._sha512.hexdigest(), None if self._md5 is None else self._md5.hexdigest()
+        sha512 = self._sha512.hexdigest()
+        md5 = None if self._md5 is None else self._md5.hexdigest()
         self._expected.check(self.size, sha512, md5)
         return sha512, md5

@@ -23,7 +23,8 @@ _LENGTH = struct.Struct(">I")
 
 def pack(data: bytes) -> bytes:
     """As many frames as the data need. The level is one that keeps up with sha512."""
-    compressor, view = zstandard.ZstdCompressor(level=1, write_checksum=True), memoryview(data)
+    compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+    view = memoryview(data)
     parts = (compressor.compress(view[start : start + FRAME_BYTES]) for start in range(0, len(data), FRAME_BYTES))
     return b"".join(field for part in parts for field in (_LENGTH.pack(len(part)), part))
 
@@ -62,7 +63,8 @@ async def unpacked(
 
 async def _signs_of_life(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator[bytes]:
     """What arrives, and what it unpacks to: neither half a frame nor a long hole means that the sender is slow."""
-    held, decompressor = bytearray(), zstandard.ZstdDecompressor()
+    held = bytearray()
+    decompressor = zstandard.ZstdDecompressor()
     while arrived := await read():
         yield arrived
         held += arrived

@@ -41,7 +41,8 @@ class Journals:
     """The journals of one machine. They grow up to a third of the disk's room, and are deleted once they have half."""
 
     def __init__(self, directory: Path, limits: Limits) -> None:
-        self._directory, self._reserve_bytes = directory, limits.disk_reserve_bytes
+        self._directory = directory
+        self._reserve_bytes = limits.disk_reserve_bytes
         self.disk = Disk("the journals of copies", limits)
 
     def open(self, expected: Expected, store: str, max_bytes: int | None = None) -> "Journal":
@@ -73,7 +74,9 @@ class Journal:
     """It is read to its end, and then written."""
 
     def __init__(self, path: Path, journals: Journals, max_bytes: int | None) -> None:
-        self._path, self._journals, self._max_bytes = path, journals, max_bytes
+        self._path = path
+        self._journals = journals
+        self._max_bytes = max_bytes
         self._loaded: deque[Record] = deque()
         self._new: list[Record] = []
         self._position = self._reached = self._new_bytes = 0
@@ -116,7 +119,9 @@ class Journal:
                 await self.flush()
 
     async def flush(self) -> None:
-        new, self._new, self._new_bytes = self._new, [], 0
+        new = self._new
+        self._new = []
+        self._new_bytes = 0
         if new:
             await self._call(partial(self._append, new))
 

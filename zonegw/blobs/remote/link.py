@@ -72,7 +72,8 @@ async def from_shared_store(
     store: DataStore, source: Copy, size: int, wanted: list[ranges.Range]
 ) -> AsyncGenerator[bytes]:
     """Ranges of the data, if this store of their zone has them with that size. Raises NotThere."""
-    data, key = None, source.key
+    data = None
+    key = source.key
     try:
         if keys.is_valid(key) and await store.size(keys.name_of(key)) == size:
             data = Data.in_store(store, keys.name_of(key), size)

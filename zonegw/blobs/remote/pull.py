@@ -45,8 +45,12 @@ class Pull:
         check_wanted: Callable[[], object] = lambda: None,
         has_begun: bool = False,
     ) -> None:
-        self._link, self._sources, self.size, self._journal = link, sources, size, journal
-        self._is_urgent, self._check_wanted = is_urgent, check_wanted
+        self._link = link
+        self._sources = sources
+        self.size = size
+        self._journal = journal
+        self._is_urgent = is_urgent
+        self._check_wanted = check_wanted
         self._backoff = Backoff(link.limits.retry_delay_min_s, link.limits.retry_delay_max_s)
         # The sources that are left of this round, and the errors of the others; the rounds since the last byte.
         self._round: deque[Copy] = deque()
@@ -59,7 +63,8 @@ class Pull:
 
     async def read(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
         """The bytes of these ranges, from the journal if it has them. No piece spans two ranges."""
-        left, journal = deque((start, end) for start, end in wanted if start < end), self._journal
+        left = deque((start, end) for start, end in wanted if start < end)
+        journal = self._journal
         while left:
             start, end = left[0]
             record = await journal.first_from(start) if journal else None
@@ -79,7 +84,8 @@ class Pull:
 
     async def fetch(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
         """The same without the journal."""
-        left, left_bytes = deque(wanted), sum(end - start for start, end in wanted)
+        left = deque(wanted)
+        left_bytes = sum(end - start for start, end in wanted)
         while left:
             source = self._source()
             try:
@@ -154,7 +160,8 @@ class Pull:
 
     def _ways(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
         """The stores that the zone shares, and then its gateways. Those of release 0.1.0 send the gaps too."""
-        client, start = self._link.client, wanted[0][0]
+        client = self._link.client
+        start = wanted[0][0]
         for store in self._link.shared.get(source.zone, ()):
             yield self._metered(source, from_shared_store(store, source, self.size, wanted))
         if wanted == [(start, self.size)]:

@@ -50,7 +50,8 @@ async def _of_whole(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> As
 
 async def selected(body: AsyncGenerator[bytes], ranges: Sequence[Range]) -> AsyncGenerator[bytes]:
     """The same from a body that begins with the first range. Raises its errors, and DataUnavailable if it is short."""
-    left, offset = deque(ranges), ranges[0][0]
+    left = deque(ranges)
+    offset = ranges[0][0]
     async with aclosing(body):
         async for piece in body:
             parts = []

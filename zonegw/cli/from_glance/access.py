@@ -17,7 +17,8 @@ from zonegw.cli.from_glance.files import files_in, sections_in, text_of
 from zonegw.cli.from_glance.options import Options, Section
 from zonegw.config.keystone import CACHE_MAX_S
 
-_FALSE, _TRUE = "false|no|off|0", "true|yes|on|1"
+_FALSE = "false|no|off|0"
+_TRUE = "true|yes|on|1"
 # Options that a gateway lacks, of today's Glance and of earlier ones: the values with which Glance behaves like a
 # gateway, and the difference with any other value.
 _FIXED = {
@@ -60,7 +61,8 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
 def fixed(options: Options, carried: Carried) -> None:
     """The options in which a gateway has no choice."""
     for key, (same, difference) in _FIXED.items():
-        section, name = options.section(key.partition(".")[0]), key.partition(".")[2]
+        section = options.section(key.partition(".")[0])
+        name = key.partition(".")[2]
         if (value := section.parsed(name, str, "a string")) is None:
             continue
         if re.fullmatch(same, value, re.IGNORECASE):
@@ -173,7 +175,8 @@ def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -
         return
     if (file := section.options.files.find(named)) is None:
         carried.problem(section, "property_protection_file", f"{MISSING}, so no role has any property: copy it there")
-    by_policy, rows = section.text("property_protection_rule_format") == "policies", []
+    by_policy = section.text("property_protection_rule_format") == "policies"
+    rows = []
     for pattern, operations in sections_in(file).items() if file else ():
         rows.append(row := dict[str, Any](pattern=pattern))
         for name in OPERATIONS:

@@ -16,7 +16,8 @@ from raftreg.service import typed_files
 from raftreg.service.mistakes import ConfigError, at
 from zonegw.cli.from_glance.files import Files, text_of
 
-_NOTIFICATIONS, _RABBIT = "oslo_messaging_notifications", "oslo_messaging_rabbit"
+_NOTIFICATIONS = "oslo_messaging_notifications"
+_RABBIT = "oslo_messaging_rabbit"
 # Deprecated names that some release of Glance reads. First those that hold in any section.
 _RENAMED = {
     "auth_plugin": "auth_type",
@@ -61,7 +62,8 @@ class Assignment:
 
 class _Parser(iniparser.BaseParser):
     def __init__(self, file: Path) -> None:
-        self._file, self._section = file, ""
+        self._file = file
+        self._section = ""
         self.found: list[Assignment] = []
         text = text_of(file)
         try:

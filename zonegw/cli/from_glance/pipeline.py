@@ -20,7 +20,8 @@ _USUAL = re.compile(
 def pipeline(options: Options, carried: Carried) -> None:
     """Call it before [keystone_authtoken] and [cors] are read."""
     section = options.section("paste_deploy")
-    flavor, named = section.text("flavor"), section.text("config_file")
+    flavor = section.text("flavor")
+    named = section.text("config_file")
     if (file := options.files.find(named or "glance-api-paste.ini")) is None:
         if named:
             carried.problem(section, "config_file", f"{MISSING}, so its middleware is unknown: copy it there")
@@ -36,7 +37,8 @@ def pipeline(options: Options, carried: Carried) -> None:
         return
     factories = []
     for name in dict.fromkeys(_reached(top, parts, flavor or "default")):
-        part, about = parts.get(name, {}), f"config_file: {name}"
+        part = parts.get(name, {})
+        about = f"config_file: {name}"
         factory = next((to for key, to in part.items() if key == "use" or key.startswith("paste.")), name)
         own = {key: to for key, to in part.items() if not re.match(r"use$|paste\.|oslo_config_", key)}
         factories.append(factory.lower())

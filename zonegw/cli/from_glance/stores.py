@@ -22,9 +22,11 @@ class _Unusable(Exception):
 
 
 def stores(options: Options, carried: Carried) -> None:
-    main, common = options.section("DEFAULT"), options.section("glance_store")
+    main = options.section("DEFAULT")
+    common = options.section("glance_store")
     if several := main.pairs("enabled_backends"):
-        kinds, default = several, common.text("default_backend")
+        kinds = several
+        default = common.text("default_backend")
     else:
         default = _kind(common.text("default_store") or "file")
         kinds = {kind: kind for kind in (default, *map(_kind, common.items("stores") or ()))}
@@ -79,7 +81,8 @@ def _files(_name: str, section: Section, carried: Carried) -> Entry:
 
 def _rbd(name: str, section: Section, carried: Carried) -> Entry:
     """Ceph's files are used in place, unless they are a container's: those vanish with it."""
-    user, named = section.text("rbd_store_user") or "admin", section.text("rbd_store_ceph_conf")
+    user = section.text("rbd_store_user") or "admin"
+    named = section.text("rbd_store_ceph_conf")
     entry = {"type": "rbd", "pool": section.text("rbd_store_pool") or "images", "user": user, "ceph_conf": named}
     conf = Path(named or "/etc/ceph/ceph.conf")
     if (found := section.options.files.find(str(conf))) is None:

@@ -33,7 +33,8 @@ _REASONS = {
 
 def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     """Raises ConfigError."""
-    options, carried = Options(files), Carried()
+    options = Options(files)
+    carried = Carried()
     pipeline(options, carried)
     access.keystone(options, carried, with_account=with_keystone)
     for part in (access.policy, access.schema, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
@@ -52,7 +53,8 @@ def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
 
 
 def _api(options: Options, carried: Carried) -> None:
-    main, cors = options.section("DEFAULT"), options.section("cors")
+    main = options.section("DEFAULT")
+    cors = options.section("cors")
     shown = [main.flag("show_image_direct_url"), main.flag("show_multiple_locations")]
     tls = {"tls_cert": carried.copy("images-cert.pem", main, "cert_file")}
     if tls["tls_cert"]:
@@ -79,7 +81,8 @@ def _api(options: Options, carried: Carried) -> None:
 
 
 def _limits(options: Options, carried: Carried) -> None:
-    main, formats = options.section("DEFAULT"), options.section("image_format")
+    main = options.section("DEFAULT")
+    formats = options.section("image_format")
     for key, item in (("properties_max", "property"), ("tags_max", "tag"), ("members_max", "member")):
         if (quota := main.number(f"image_{item}_quota")) is not None:
             nearest = WIDE_ITEMS_MAX if quota < 0 else max(1, min(quota, WIDE_ITEMS_MAX))
@@ -182,7 +185,8 @@ def _key_manager(options: Options, carried: Carried, *, has_keystone: bool) -> N
 
 
 def _notifications(options: Options, carried: Carried) -> None:
-    main, rabbit = options.section("DEFAULT"), options.section("oslo_messaging_rabbit")
+    main = options.section("DEFAULT")
+    rabbit = options.section("oslo_messaging_rabbit")
     section = options.section("oslo_messaging_notifications")
     drivers = {*section.repeated("driver")} - {"noop", ""}
     for driver in sorted(drivers - {"messaging", "messagingv2"}):

@@ -31,11 +31,15 @@ class Connection:
         except (OSError, AttributeError) as error:
             advice = "install the package librbd1, of Ceph 16 or later"
             raise ConfigError(f'{config.key}: type = "rbd" needs Ceph\'s library ({error}): {advice}') from None
-        self._config, self._limits = config, limits
+        self._config = config
+        self._limits = limits
         self._threads = threads = Disk(f"store {config.name}", limits, medium="Ceph cluster")
         # So that uploads, downloads, probes and long removals don't wait for each other.
-        self.writes, self.probes, self.purges = threads.syncs, threads.lane(), threads.lane()
-        self._connects, self._closes = threads.lane(), threads.writes
+        self.writes = threads.syncs
+        self.probes = threads.lane()
+        self.purges = threads.lane()
+        self._connects = threads.lane()
+        self._closes = threads.writes
         self._connected: Call[Pool] | None = None
         # Known from the first connection on.
         self.fsid: str | None = None
@@ -46,7 +50,8 @@ class Connection:
 
     async def pool(self) -> Pool:
         """All callers share one attempt to connect."""
-        call, limits = self._connected, self._limits
+        call = self._connected
+        limits = self._limits
         if call is None or (call.done() and call.exception()):
             connect = partial(Pool, self._config, limits.store_connect_max_s, limits.store_idle_max_s + 1)
             call = self._connected = self._threads.start(connect, lane=self._connects, max_s=limits.store_idle_max_s)
@@ -113,7 +118,9 @@ class Connection:
         return self._unavailable(error)
 
     def _unavailable(self, error: OSError) -> DataUnavailable:
-        config, what, pool = self._config, "can't be used now", error.filename2 or self._config.pool
+        config = self._config
+        what = "can't be used now"
+        pool = error.filename2 or self._config.pool
         cause = f"pool {pool}: {error.filename or 'librbd'}: {error.strerror}"
         if error.filename == "rados_conf_read_file":
             cause = f"{config.ceph_conf} can't be read as Ceph's configuration: {error.strerror}"
@@ -135,7 +142,8 @@ class Connection:
 
     def disconnect(self) -> Call[None]:
         """The next call reads the configuration and the keyring again. Open images keep the old connection."""
-        call, self._connected = self._connected, None
+        call = self._connected
+        self._connected = None
 
         def end() -> None:
             if call is not None and not call.exception():

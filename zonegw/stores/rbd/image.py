@@ -15,7 +15,8 @@ SNAPSHOT = "snap"
 # Images that a gateway has written have their own name under this key. Clones and copies inherit it, but not the name.
 _MARK = b"zonegw.name"
 # Values of librbd: an image's state of mirroring, and the namespace of snapshots that only wait for their clones.
-_MIRROR_DISABLED, _TRASHED = 2, 2
+_MIRROR_DISABLED = 2
+_TRASHED = 2
 # A read-only handle is cheaper, but does not keep others from removing the image.
 Opener = Literal["rbd_open", "rbd_open_read_only", "rbd_open_by_id"]
 # Bytes that are yet to be filled: this saves a copy of all that is read.
@@ -28,8 +29,12 @@ class Image:
     """Callers are within `users`, from `open` on. `users.end()` closes it."""
 
     def __init__(self, pool: Pool, name: str, snapshot: str | None = None) -> None:
-        self._pool, self._name, self._snapshot = pool, name, snapshot.encode() if snapshot else None
-        self._handle, self._snapshot_id, self._id = c_void_p(), c_uint64(), b""
+        self._pool = pool
+        self._name = name
+        self._snapshot = snapshot.encode() if snapshot else None
+        self._handle = c_void_p()
+        self._snapshot_id = c_uint64()
+        self._id = b""
         self._opened = ExitStack()
         self.users = Users(self._close)
 
@@ -76,7 +81,9 @@ class Image:
 
     def has_snapshots(self) -> bool:
         """Other than removed ones that clones still need."""
-        lib, count, kind = library(), c_int(), c_int()
+        lib = library()
+        count = c_int()
+        kind = c_int()
         while True:
             rows = (SnapshotInfo * (count.value + 1))()
             with ignoring(errno.ERANGE):  # which sets `count`
@@ -108,7 +115,8 @@ class Image:
         if self._snapshot is None:
             is_there = self._pool.has_image(self._name)
         else:
-            asked, answer = self._snapshot_id.value.to_bytes(8, "little"), create_string_buffer(1024)
+            asked = self._snapshot_id.value.to_bytes(8, "little")
+            answer = create_string_buffer(1024)
             size = library().rados_exec(
                 self._pool.handle,
                 b"rbd_header." + self._id,
@@ -133,7 +141,8 @@ class Image:
 
     def write(self, offset: int, pieces: list[bytes]) -> None:
         """Write all but the zeros, durably, where nothing was written yet."""
-        lib, data = library(), b"".join(pieces)
+        lib = library()
+        data = b"".join(pieces)
         with ExitStack() as under_way:
             for start, end in data_runs(data, offset):
                 lib.rbd_aio_create_completion(None, None, byref(done := c_void_p()))

@@ -16,7 +16,8 @@ from typing import Any
 # It brings librados along.
 FILE = "librbd.so.1"
 
-_P, _TEXT = c_void_p, c_char_p
+_P = c_void_p
+_TEXT = c_char_p
 # The type of the result, then those of the arguments.
 _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rados_create": (c_int, _P, _TEXT),
@@ -107,7 +108,9 @@ def library() -> ctypes.CDLL:
     loaded = ctypes.CDLL(FILE)
     for name, (result, *arguments) in _FUNCTIONS.items():
         function = getattr(loaded, name)
-        function.restype, function.argtypes, function.errcheck = result, arguments, _checked
+        function.restype = result
+        function.argtypes = arguments
+        function.errcheck = _checked
     return loaded
 
 
@@ -178,6 +181,7 @@ class Users:
 
     def end(self) -> None:
         with self._lock:
-            had_ended, self._has_ended = self._has_ended, True
+            had_ended = self._has_ended
+            self._has_ended = True
         if not had_ended:
             self.__exit__()

@@ -11,7 +11,8 @@ from zonegw.stores.rbd.library import ImageSpec, Users, ignoring, in_pool, libra
 # Objects of 8 MiB, as Glance's.
 ORDER = 23
 # Features of images. Clones need the first.
-_LAYERING, _JOURNALING = 1, 64
+_LAYERING = 1
+_JOURNALING = 64
 # The mode of mirroring that takes every image with a journal.
 _MIRROR_POOL = 2
 _TEXT_MAX_BYTES = 4096
@@ -22,7 +23,9 @@ class Pool:
     """Callers are within `users`. No single request to the cluster waits for longer than `request_max_s`."""
 
     def __init__(self, config: RbdConfig, connect_max_s: float, request_max_s: float) -> None:
-        lib, cluster, self.handle = library(), c_void_p(), c_void_p()
+        lib = library()
+        cluster = c_void_p()
+        self.handle = c_void_p()
         options = {
             "client_mount_timeout": ceil(connect_max_s),
             "rados_mon_op_timeout": ceil(request_max_s),
@@ -49,7 +52,8 @@ class Pool:
             made.callback(lib.rados_ioctx_destroy, self.handle)
             lib.rados_set_pool_full_try(self.handle)  # writes fail instead of waiting, and deletes work
             self.users = Users(made.pop_all().close)
-        self.fsid, self._cluster = fsid.value.decode(), cluster
+        self.fsid = fsid.value.decode()
+        self._cluster = cluster
 
     def create(self, name: str, size: int) -> None:
         """As Glance does it: the features are those of Ceph's configuration, and librbd adds its other defaults."""

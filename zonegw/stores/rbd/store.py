@@ -34,7 +34,8 @@ logger = logging.getLogger(__name__)
 
 # Each transfer has a few requests under way. They shrink, so that all transfers of a store together stay in the budget.
 _REQUESTS_MAX = 4
-_REQUEST_MIN_BYTES, _REQUEST_MAX_BYTES = 64 << 10, 4 * MIB
+_REQUEST_MIN_BYTES = 64 << 10
+_REQUEST_MAX_BYTES = 4 * MIB
 _PENDING_MAX_BYTES = 64 * MIB
 # Shrinking and removing cost a request for each object, written or not. So an image grows with its data, whatever size
 # was announced.
@@ -42,7 +43,8 @@ _GROWTH_MAX_BYTES = 256 * MIB
 # Enough for the largest image. A cluster that does not answer ends the call sooner.
 _PURGE_MAX_S = 6 * 3600
 # Trying the images in the trash takes at most this part of the time, but rests for no longer than this.
-_PURGING_SHARE, _REST_MAX_S = 0.05, 900
+_PURGING_SHARE = 0.05
+_REST_MAX_S = 900
 # The status has so many IDs for each reason that keeps images in the trash.
 _NAMED_MAX = 3
 # The place of an image of Glance's that has no snapshot.
@@ -56,7 +58,9 @@ class RbdStore:
 
     def __init__(self, config: RbdConfig, limits: Limits) -> None:
         self.name = config.name
-        self._pool, self._user, self._limits = config.pool, config.user, limits
+        self._pool = config.pool
+        self._user = config.user
+        self._limits = limits
         self._ceph = Connection(config, limits)
         self.recheck = self._ceph.failed
         self._transfers = 0
@@ -114,7 +118,8 @@ class RbdStore:
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """An image of this name, as before a repair, goes to the trash, where its clones keep it."""
-        ceph, (name, _) = self._ceph, _source(key)
+        ceph = self._ceph
+        (name, _) = _source(key)
         room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
         with self._still_there("written"):
             await ceph.call(partial(_create, name, room), ceph.writes)
@@ -128,7 +133,10 @@ class RbdStore:
 
     async def _fill(self, image: Image, room: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
         """Write to an image of `room` bytes, and give it the size of the data. Returns that, md5 and sha512."""
-        ceph, md5, sha512, taken = self._ceph, Digest("md5"), Digest("sha512"), 0
+        ceph = self._ceph
+        md5 = Digest("md5")
+        sha512 = Digest("sha512")
+        taken = 0
         digesting: list[tuple[Future[None], Future[None]]] = []
 
         async def settle(left: int) -> None:
@@ -138,7 +146,8 @@ class RbdStore:
 
         with self._transfer() as writing:
             async for batch in batches(body, self._request_bytes):
-                start, taken = taken, taken + sum(map(len, batch))
+                start = taken
+                taken = taken + sum(map(len, batch))
                 digesting.append((sha512.add(batch), md5.add(batch)))
                 if taken > room:
                     room = taken + min(taken, _GROWTH_MAX_BYTES)

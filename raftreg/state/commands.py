@@ -90,32 +90,34 @@ PAYLOAD_BYTES_MAX = 512 * 1024
 PAYLOAD_DEPTH_MAX = 32
 HASH_BYTES = 16
 MARK_CHARS_MAX = 200
-# Each epoch has a range of this many numbers, so that no two epochs issue the same one. 2^53 numbers are enough for
-# EPOCH_MAX epochs, and nobody uses up 4 * 10^12 numbers.
+# Each epoch has a range of this many numbers, so that no two epochs issue the same number. 2^53 numbers are enough for
+# EPOCH_MAX epochs, and no cloud uses up 4 * 10^12 numbers.
 EPOCH_IDS = 1 << 42
 EPOCH_MAX = (NUMBER_MAX + 1) // EPOCH_IDS
-# With `id_floor`, a new epoch continues in an older range. It skips at least as many numbers: the epoch before may have
-# granted one block of the largest size that is unknown here.
+# With `id_floor`, a new epoch continues in an older range, and skips at least this many numbers: the previous epoch may
+# have granted one block of the largest size that the restored state lacks.
 EPOCH_IDS_SKIPPED = 1 << 24
-# Numbers that a new epoch skips in addition for a gateway's report: four blocks of the largest size, or 3 % of 2^31.
+# The most numbers that a new epoch skips in addition when a gateway reports a higher number: four blocks of the largest
+# size, or 3 % of 2^31.
 FLOOR_RAISE_MAX = 1 << 26
 
-# -- state --
-# Steps back of the leader's clock that the state's clock ignores, so that times rise: twice the skew between two voters
-# that lead without an alarm (`raftreg.raft.clocks`). After a longer one, the clock had been wrong before.
+# The longest backward step of the leader's clock that the state's clock ignores, so that times keep rising. It is twice
+# the skew that two leaders can have without an alarm (`raftreg.raft.clocks`). A longer step means that the clock was
+# wrong before.
 CLOCK_BACK_IGNORED_US = 10 * 1_000_000
 # The most by which one entry makes idempotency keys older, whatever its time. Without entries, no key needs to expire.
 CLOCK_STEP_MAX_US = 600 * 1_000_000
+# The number of recent operations whose results a session stores, so that they can be retried.
 SESSION_WINDOW = 256
-# The same while a gateway has several batches in flight: 2,000 writes per second over a link of 500 ms.
+# The window while a gateway has several batches in flight: 2,000 writes per second over a link of 500 ms.
 SESSION_WINDOW_AHEAD = 1024
-# Unanswered updates of its image that one operation of a session follows. Apply reads the result of each.
+# Unacknowledged updates of the same image that one session operation may follow. Apply reads the result of each.
 FOLLOWS_MAX = 64
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
 # Names with revoked certificates. Each takes 130 bytes of a list that every gateway reads whole.
 REVOCATIONS_MAX = 1024
-# An ECDSA signature in DER has up to 139.
+# An ECDSA signature in DER has up to 139 bytes.
 SIGNATURE_BYTES_MAX = 160
 REVOCABLE = ("peer", "observer", "gateway", "client", "operator")
 # Live blocks of one session. A new one beyond that seals the oldest.
@@ -129,21 +131,24 @@ IDEMPOTENCY_ROWS_MAX = 20_000_000
 IDEMPOTENCY_PRUNE_MAX = 2
 # Deletions that one command confirms, which takes a fraction of a millisecond.
 CONFIRMATIONS_MAX = 512
-# Servers that one command forgets or judges again; and projects that a zone names as unknown to it.
+# Servers that one command forgets or evaluates again.
 SERVERS_MAX = 256
+# Projects that a zone can report as unable to log in there.
 OWNERS_MAX = 1000
-# Data stores of a zone whose places are known; and the IDs of one, which has several if it has further directories.
+# Data stores of a zone whose places (pool, bucket, container or directory) are recorded.
 STORES_MAX = 256
+# IDs of one data store's place. A store with several directories has several IDs.
 PLACE_IDS_MAX = 64
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
-# It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
+# A compaction command also stops after this many bytes, since it reads and hashes each row. That is twice the size of
+# COMPACT_ROWS_MAX typical changes.
 COMPACT_BYTES_MAX = 2 * 1024 * 1024
 # Rows that one command migrates to the next feature level. The proposer repeats it until the last row.
 MIGRATION_ROWS_MAX = 1000
 # Images that one step of a zone's retirement reads and may change: a quarter of what an entry of updates may change.
 RETIREMENT_IMAGES_MAX = 256
-# It also ends once it has read as many bytes of images, since it writes each of them twice.
+# A retirement step also stops after reading this many bytes of images, since it writes each image twice.
 RETIREMENT_BYTES_MAX = 1024 * 1024
 # Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.
 ATTRIBUTE_VERSIONS_MAX = 256
@@ -183,7 +188,7 @@ _checksums = _list_of(integer(0, 2**32 - 1), "a checksum", CONFIRMATIONS_MAX)
 _servers = _list_of(
     _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)}), "a server", SERVERS_MAX
 )
-# All may come from an image's properties.
+# These strings may come from an image's properties, so they may contain NUL.
 _claim = text(NAME_CHARS_MAX, nul=True)
 _server = map_of(
     {
@@ -289,11 +294,11 @@ def _key(value: Any, name: str) -> None:
 
 
 def _op(_value: Any, _name: str) -> None:
-    """`validate` has checked it already."""
+    """Accept any value of `op`, which `validate` has checked already."""
 
 
 def _capabilities(value: Any, name: str) -> None:
-    """A map without nested values. A later feature level may allow them."""
+    """Check a zone's capabilities: a map of bounded size without nested values."""
     check_map(value, name)
     size = 0
     for key, item in value.items():

@@ -5,7 +5,7 @@ same rows and the same digest, however the commands were batched into entries.
 
 A refusal is a result. An unexpected exception in a command is a defect of the release, which all peers have: it becomes
 a refusal too, the same on all of them. Otherwise one command would end every peer, and end it again after each restart.
-Only what concerns this peer alone stops it: its disk and memory, damaged rows, entries of a newer release.
+Only a local problem stops a peer: a failed disk, a lack of memory, corrupt rows, or entries of a newer release.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class UnknownEntry(Exception):
 
 
 _OF_THIS_PEER = (lmdb.Error, OSError, MemoryError, DamagedHead, DamagedRecord, UnknownEntry, UnknownLevel)
-"""Exceptions that other peers may not have with the same entry. They stop this one."""
+"""Exceptions that stop this peer, because other peers may apply the same entry without them."""
 
 
 # -- the entry ----------------------------------------------------------------------------------------------------
@@ -95,8 +95,10 @@ def _apply(
 
 
 def _apply_alone(view: View, index: int, now_us: int, command: Any, failed: Callable[[str], None]) -> Result:
-    """Apply one command of an entry that failed. If it is the one that fails, refuse it, in its session or under its
-    idempotency key if it has one; if even that fails, without."""
+    """Apply a single command of an entry that raised an exception, and refuse the command if it raises again.
+
+    The refusal is stored in the command's session or under its idempotency key. If that fails too, it is only returned.
+    """
     for attempt in (run, _refuse, _refuse_outright):
         try:
             return _apply(view, index, now_us, [command], attempt)[0]
@@ -111,7 +113,7 @@ def _apply_alone(view: View, index: int, now_us: int, command: Any, failed: Call
 
 
 def _described(command: Any) -> str:
-    """Return the command's op and caller. It may not be valid."""
+    """Describe a command by its op and caller, for the log. The command need not be valid."""
     fields = command if type(command) is dict else {}
     op = fields.get("op")
     actor = fields.get("actor")
@@ -201,7 +203,10 @@ def _all(ctx: Context, command: Atomic) -> list[Result]:
 
 
 def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
-    """Remove changes below `floor`, a bounded number of rows and bytes per command. Their acts are kept."""
+    """Remove changefeed records below `floor`, a bounded number of rows and bytes per command.
+
+    The user actions in these records move to the histories of their images.
+    """
     keeper = history.Keeper(ctx)
     wanted = min(command["floor"], ctx.head.revision + 1)
     floor = ctx.head.floor

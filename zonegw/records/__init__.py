@@ -1,4 +1,4 @@
-"""Records that several parts of the gateway share: rows of its tables, commands to the registry, and its answers.
+"""Records that several parts of the gateway share: rows of its tables, commands to the registry, and its responses.
 
 They are TypedDicts: a row is used as it was decoded, without a conversion. Times are in microseconds since 1970. A key
 that is `NotRequired` is absent in some rows, for example in those that an earlier release wrote.

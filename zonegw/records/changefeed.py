@@ -8,7 +8,7 @@ from zonegw.records.images import Image
 from zonegw.records.writes import Actor
 
 Position = tuple[int, int]
-"""Of the changefeed: epoch and revision."""
+"""A position in the changefeed: epoch and revision."""
 
 
 class BootstrapChunk(TypedDict):
@@ -18,7 +18,7 @@ class BootstrapChunk(TypedDict):
 
 
 class ImageChange(TypedDict):
-    """A change of an image; `deleted` stands in place of `image` for a tombstone."""
+    """The changefeed message for a changed image. For a deleted image, it has `deleted` instead of `image`."""
 
     type: Literal["change"]
     kind: Literal["image"]
@@ -48,7 +48,7 @@ class Metadef(TypedDict):
 
 
 class MetadefChange(TypedDict):
-    """`metadef` is None for a namespace that was deleted."""
+    """The changefeed message for a namespace of metadata definitions. `metadef` is None if it was deleted."""
 
     type: Literal["change"]
     kind: Literal["metadef"]
@@ -64,7 +64,7 @@ class OtherChange(TypedDict):
 
 
 class ImageGone(TypedDict):
-    """The image is no longer in the tenant set."""
+    """The changefeed message for an image that this zone's set of tenants no longer selects."""
 
     type: Literal["gone"]
     position: Position
@@ -77,7 +77,7 @@ class FeedHeartbeat(TypedDict):
 
 
 class ImageFilled(TypedDict):
-    """An image that is new with a wider tenant set."""
+    """The changefeed message for an existing image that the zone receives because its set of tenants has grown."""
 
     type: Literal["image"]
     position: Position
@@ -85,14 +85,16 @@ class ImageFilled(TypedDict):
 
 
 class Filled(TypedDict):
-    """All images that are new with a wider tenant set were sent."""
+    """The changefeed message that follows the last image sent because the zone's set of tenants has grown."""
 
     type: Literal["filled"]
     position: Position
 
 
 class OwnRun(TypedDict):
-    """In place of the `count` changes up to `position`, which this gateway has made."""
+    """The changefeed message that replaces `count` consecutive changes, up to `position`, which this gateway made
+    itself.
+    """
 
     type: Literal["own"]
     position: Position

@@ -1,4 +1,4 @@
-"""Rows about image data. One without "store" was written before stores had names."""
+"""Rows of the ledger, which tracks the zone's image data. A row without "store" was written before stores had names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from zonegw.records.images import Image, Location, StoredLocation
 
-# Of a data key: well below what LMDB and the registry accept.
+# The longest data key: well below what LMDB and the registry accept.
 KEY_MAX_BYTES = 170
 
 
@@ -26,12 +26,17 @@ UploadRow = TypedDict(
         "epoch": NotRequired[int],
     },
 )
-"""Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone.
-`holder` is the process that writes them, `project` the owner of their image, `epoch` that of the catalogue."""
+"""The ledger row of data that are being written, to a store of this zone or to another `zone`.
+
+`from` is the other zone whose gateway sends them, if any. `holder` is the process that writes them, `project` the owner
+of their image, and `epoch` the catalogue's epoch.
+"""
 
 
 class OwnerRow(TypedDict):
-    """The image that data of this zone belong to, the digest of the data, and the images that had them before."""
+    """The ledger row that links a data key to its image, with the digest of the data and the images that owned them
+    `before`.
+    """
 
     uuid: str
     sha512: str | None
@@ -56,11 +61,12 @@ class DataOwner(TypedDict):
 
 
 class GarbageRow(TypedDict):
-    """Data of this zone to remove. Once all `keys` of a deleted image are gone, the registry is told its `number`.
-    `placed_by` is the zone that had put them here; of orphans that is not known. This zone measured `sha512`.
+    """The ledger row of data that wait for garbage collection.
 
-    `image` is the UUID of the image that they were for. `epoch` is that in which an interrupted transfer had begun.
-    `ground` is logged with the removal.
+    Once all `keys` of a deleted image are gone, the zone confirms its `number` to the registry. `placed_by` is the zone
+    that wrote the data here; for orphans that is unknown. This zone computed `sha512`. `image` is the UUID of their
+    image, and `epoch` the epoch in which an interrupted transfer began. `ground` is the reason that is logged with the
+    removal.
     """
 
     image: NotRequired[str]
@@ -77,7 +83,7 @@ class GarbageRow(TypedDict):
 
 
 class StagedRow(StoredLocation):
-    """Data that wait for their import."""
+    """The ledger row of staged data, which wait for their import."""
 
     since_us: int
 
@@ -95,9 +101,14 @@ Standing = Literal[
     "unneeded",
     "deleted",
 ]
-"""What is known of a copy. `undecided`: the registry has not been asked. `successor_missing`: the registry counts on a
-newer copy that the store lacks. `spare`: it was prefetched, and a permanent copy exists.
-The others are the registry's (`raftreg.state.schema.Standing`)."""
+"""The status of a copy, from which the zone decides whether it may delete the data.
+
+- `undecided`: the registry has not been queried yet.
+- `successor_missing`: the registry relies on a newer copy that the data store lacks.
+- `spare`: the copy was prefetched, and a permanent copy exists.
+
+The other values are the registry's (`raftreg.state.schema.Standing`).
+"""
 
 
 class CopyRef(TypedDict):
@@ -110,7 +121,9 @@ class CopyRef(TypedDict):
 
 
 class CopyStanding(TypedDict):
-    """The registry's answer about a copy (`raftreg.state.schema.CopyStanding`), and its epoch."""
+    """The registry's response on whether a copy is still needed (`raftreg.state.schema.CopyStanding`), with its
+    epoch.
+    """
 
     standing: Standing
     number: int | None
@@ -121,10 +134,10 @@ class CopyStanding(TypedDict):
 
 
 class TrashRow(TypedDict):
-    """A deleted image whose data are kept until the running clock reaches `due_ms`.
+    """The ledger row of a deleted image, whose data are retained until the zone's running clock reaches `due_ms`.
 
-    While its `standing` retains it, the delay is suspended, and `delay_ms` is what remains. `kept_bytes` count for its
-    project's bound. Until `lent_until_us`, its project can boot it.
+    While its `standing` retains the copy, the retention period is suspended, and `delay_ms` is the remainder.
+    `kept_bytes` count towards its project's limit. Until `lent_until_us`, the project has temporary access to boot it.
     """
 
     image: Image
@@ -135,15 +148,17 @@ class TrashRow(TypedDict):
     delay_ms: NotRequired[int]
     kept_bytes: NotRequired[int]
     lent_until_us: NotRequired[int]
-    is_overdue: NotRequired[bool]  # the delay is over, and `due_ms` is only the next review
+    is_overdue: NotRequired[bool]  # the retention period is over, and `due_ms` is only the next review
 
 
 DeletionStatus = Literal["live", "deleted", "unknown"]
 
 
 class UnseenRow(TypedDict):
-    """An image that a resync did not find; `fate` is the registry's last answer. A row with `registered` is that of
-    an unregistered copy (`zonegw.blobs.ledger.unregistered`)."""
+    """The row of an image that a resync did not find in the registry; `fate` is its last known deletion status.
+
+    A row with `registered` belongs to an unregistered copy (`zonegw.blobs.ledger.unregistered`).
+    """
 
     image: Image
     since_us: int

@@ -9,7 +9,7 @@ if TYPE_CHECKING:  # Python has it from 3.13 on
 else:
 
     class ReadOnly:
-        """Lets the form of rows be checked at run time."""
+        """A run-time substitute for `typing.ReadOnly` that yields the plain type, so that msgspec can validate rows."""
 
         def __class_getitem__(cls, kind: Any) -> Any:
             return kind
@@ -52,7 +52,9 @@ class Location(TypedDict):
 
 
 class StoredLocation(Location):
-    """A location whose data can be fetched and verified, as all are that a gateway has written."""
+    """A location with zone, size and digest, so that its data can be fetched and verified. Gateways write only such
+    locations.
+    """
 
     zone: ReadOnly[str]
     size: ReadOnly[int]
@@ -69,7 +71,7 @@ class Access(TypedDict):
 
 
 class Attributes(TypedDict):
-    """What a client sets of a new image, apart from properties and tags."""
+    """The attributes that a client of the Images API sets on a new image, apart from properties and tags."""
 
     name: str | None
     disk_format: str | None

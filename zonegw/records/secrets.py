@@ -17,7 +17,7 @@ class Signature(TypedDict):
 
 
 class SignatureCheck(TypedDict):
-    """All that is needed to verify data later, without Barbican or a token.
+    """The inputs for verifying an image's signature later, without Barbican or a token.
 
     It has either the certificate's `public_key` in PEM, or the `refusal` that says why there is none."""
 

@@ -1,4 +1,4 @@
-"""What the gateway remembers of Keystone's tokens."""
+"""The rows in which the gateway caches Keystone's validations of tokens."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ class AccessRule(TypedDict):
 
 
 class SeenToken(TypedDict):
-    """What Keystone said about a token, and when. `project` is None for a token of a domain or of the system;
-    `access_rules` is None without restrictions."""
+    """The cached result of Keystone's validation of a token, and its time.
+
+    `project` is None for a domain-scoped or system-scoped token; `access_rules` is None without restrictions.
+    """
 
     user: str
     project: str | None

@@ -10,7 +10,9 @@ from zonegw.records.images import Attributes, Image, Location, MemberChange
 
 
 class Actor(TypedDict, total=False):
-    """Who caused a command. In changes, `zone`, `gateway` and `admin` are those of the certificate."""
+    """The caller who caused a command. In the changefeed, `zone`, `gateway` and `admin` come from the sender's
+    certificate.
+    """
 
     user: str
     project: str
@@ -22,7 +24,7 @@ class Actor(TypedDict, total=False):
 
 
 class ImageReference(TypedDict, total=False):
-    """Names an image by number, by UUID or by both; or by the session sequence of its create."""
+    """A reference to an image by number, by UUID or by both; or by the session sequence number of its create."""
 
     number: int | None
     uuid: str
@@ -50,8 +52,11 @@ class Undeleted(TypedDict):
 
 
 class UpdateImage(TypedDict):
-    """`set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version` the registry refuses the
-    command where another client has changed one of them since."""
+    """The command that changes an image's attributes, locations or members.
+
+    `set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version`, the registry refuses the
+    command if another client has changed one of them since that version.
+    """
 
     op: Literal["update_image"]
     actor: Actor
@@ -87,10 +92,10 @@ class _Patch(TypedDict):
     position: int
     state: PatchState
     time: int
-    # Of a folded patch, which stands for some `updates` from `first` to `position`.
+    # Only in a folded patch, which merges this number of `updates`, at queue positions from `first` to `position`.
     first: NotRequired[int]
     updates: NotRequired[int]
-    # Of the ack.
+    # The revision at which the registry acknowledged the write.
     revision: NotRequired[int]
 
 
@@ -100,7 +105,9 @@ class CreatePatch(_Patch):
 
 
 class Writers(TypedDict):
-    """For each name that a folded patch touches, the position of the update that wrote it last."""
+    """The queue position of the update that last wrote each attribute, location and member, in a patch that merges
+    several updates.
+    """
 
     attributes: dict[str, int]
     locations: dict[str, int]
@@ -115,7 +122,7 @@ class UpdatePatch(_Patch):
     remove_locations: list[str]
     set_members: NotRequired[dict[str, MemberChange]]
     remove_members: NotRequired[list[str]]
-    # Of a folded patch.
+    # Only in a folded patch.
     fresh_members: NotRequired[list[str]]
     writers: NotRequired[Writers]
 
@@ -128,9 +135,12 @@ Patch = CreatePatch | UpdatePatch | DeletePatch
 
 
 class OverlayRow(TypedDict):
-    """`base` is the image as the last ack returned it, `acked` the highest revision of an ack. `own_versions` are the
-    image's versions that acks of this zone made, `own_before` those of earlier epochs. `own_run` is the start and the
-    end (exclusive) of a range of such versions, which are older than `own_versions`."""
+    """The overlay of one image: this zone's writes that the catalogue does not show yet.
+
+    `base` is the image as the last ack returned it, and `acked` the highest revision of an ack. `own_versions` are the
+    image's versions that this zone's writes produced, and `own_before` those of earlier epochs. `own_run` is the start
+    and the end (exclusive) of a range of such versions, which are older than `own_versions`.
+    """
 
     base: Image | None
     acked: int
@@ -160,7 +170,7 @@ class PendingWriteRow(TypedDict):
 
 
 class Refusal(TypedDict):
-    """Why the registry refused a command; what is not required depends on `code`."""
+    """The reason why the registry refused a command. The optional fields depend on `code`."""
 
     code: str
     message: str
@@ -171,15 +181,18 @@ class Refusal(TypedDict):
     attributes: NotRequired[list[str]]
     home_zone: NotRequired[str]
     image: NotRequired[Image]
-    # Of a lost session.
+    # Only if the write's session was lost.
     session: NotRequired[str]
     # The version of the image when the write was parked.
     seen: NotRequired[int]
 
 
 class ParkedRow(TypedDict):
-    """A write in the dead-letter queue. `behind` is the position of the parked write that it depends on, `session` the
-    one in which the registry refused it."""
+    """A write in the dead-letter queue.
+
+    `behind` is the position of the parked write that it depends on, and `session` the session in which the registry
+    refused it.
+    """
 
     write: PendingWriteRow
     reason: Refusal
@@ -189,7 +202,7 @@ class ParkedRow(TypedDict):
 
 
 class Ack(TypedDict):
-    """What is retained of the registry's answer to a command that it applied."""
+    """The stored part of the registry's response to a command that it applied."""
 
     number: int | None
     version: int | None
@@ -198,7 +211,7 @@ class Ack(TypedDict):
 
 
 class RetainedOperation(TypedDict):
-    """A session operation on which the registry has decided."""
+    """The identity of a session operation that the registry has applied or refused."""
 
     session: str
     ordinal: int
@@ -206,7 +219,10 @@ class RetainedOperation(TypedDict):
 
 
 class RetainedRow(RetainedOperation):
-    """Such an operation with its write; `result` and `write` are None if the registry refused it."""
+    """A completed session operation, retained so that its write can be sent again to a restored registry.
+
+    `result` and `write` are None if the registry refused it.
+    """
 
     hash: bytes
     acked_us: int
@@ -218,8 +234,10 @@ class RetainedRow(RetainedOperation):
 
 
 class IdBlock(TypedDict):
-    """Image numbers that the registry granted; `next` is the first free one. From a `sealed` block, which names the
-    reason, no number is taken."""
+    """A range of image numbers that the registry granted to this gateway; `next` is the first unused number.
+
+    If `sealed` holds a reason, no further number is taken from the block.
+    """
 
     first: int
     last: int
@@ -252,7 +270,9 @@ class EarlierSession(TypedDict):
 
 
 class HandshakeAnswer(TypedDict):
-    """How much of the session the registry has; `follows` is the gateway's session before this one."""
+    """The registry's response to opening a session: how many of its operations are applied. `follows` is the gateway's
+    previous session.
+    """
 
     last_sequence: int
     last_hash: bytes
@@ -267,7 +287,10 @@ class HandshakeAnswer(TypedDict):
 
 
 class SessionOperation(TypedDict):
-    """A queued write as it is sent; `payload` is the packed command. `ahead`: earlier batches are unanswered."""
+    """A queued write in the form in which it is sent to the registry.
+
+    `payload` is the packed command. `ahead` means that earlier batches are still unacknowledged.
+    """
 
     sequence: int | None
     previous_hash: bytes | None
@@ -276,7 +299,7 @@ class SessionOperation(TypedDict):
 
 
 class Applied(TypedDict):
-    """The registry's answer to a command that it applied; `image` is None if the image was deleted since."""
+    """The registry's response to a command that it applied; `image` is None if the image was deleted since."""
 
     number: int | None
     uuid: str
@@ -306,7 +329,9 @@ class OperationTaken(TypedDict):
 
 
 OperationResult = OperationTaken | Refused
-"""`Refused` is a refusal of the session, `OperationTaken` has the result of the command."""
+"""The registry's response to a session operation: either the result of its command, or a refusal by the session
+itself.
+"""
 
 
 class SessionLoss(TypedDict):
@@ -319,7 +344,9 @@ class SessionLoss(TypedDict):
 
 
 class Reoffer(TypedDict):
-    """Writes that a restored registry lacked and got again; `missing` ones were no longer retained."""
+    """The count of writes that were sent again to a restored registry, and of those `missing` because they were no
+    longer retained.
+    """
 
     epoch: int
     session: str

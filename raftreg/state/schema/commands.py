@@ -22,8 +22,11 @@ from raftreg.state.schema.servers import Doubts
 
 
 class Actor(TypedDict, total=False):
-    """On whose behalf a command is proposed. `zone`, `gateway` and `certificate` (its role and name) come from the
-    sender's certificate; `peer` has forwarded the command to the leader, which believes its word for the others."""
+    """The caller on whose behalf a command is proposed.
+
+    `zone`, `gateway` and `certificate` (its role and name) come from the sender's certificate. `peer` has forwarded the
+    command to the leader, which trusts it for the other fields.
+    """
 
     certificate: str | None
     user: str | None
@@ -63,7 +66,7 @@ class NewAttributes(TypedDict, total=False):
 
 
 class NewLocation(TypedDict):
-    """A location to be added."""
+    """A location that a command adds to an image. Omitted fields get their defaults."""
 
     zone: str | None
     store: str
@@ -77,7 +80,7 @@ class NewLocation(TypedDict):
 
 
 class NewMember(TypedDict, total=False):
-    """What to set of a member."""
+    """The fields of an image member that an update sets."""
 
     status: MemberStatus
     can_share: bool
@@ -97,14 +100,21 @@ class CreateImage(_Command):
 
 
 class Undeleted(TypedDict):
-    """The protection of the deleted image that a new one is made of: its zone, and the delay of the sender's copy."""
+    """The retention that a replication rule gave a copy, which carries over when the image is undeleted or registered
+    again.
+
+    `origin` is the image's original home zone, and `keep_s` the retention period of the sender's copy.
+    """
 
     origin: str | None
     keep_s: int
 
 
 class UpdateImage(_Command):
-    """`set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`."""
+    """The command that changes an image's attributes, locations or members.
+
+    `set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`.
+    """
 
     op: Literal["update_image"]
     image: ImageRef
@@ -122,7 +132,10 @@ class UpdateImage(_Command):
 
 
 class DeleteImage(_Command):
-    """`rotated`: the sender has a newer backup of the image's server, which the registry may lack."""
+    """The command that deletes an image.
+
+    `rotated` means that the sender has a newer backup of the image's server, which the registry may lack.
+    """
 
     op: Literal["delete_image"]
     image: ImageRef
@@ -133,10 +146,12 @@ class DeleteImage(_Command):
 
 
 class ImportImage(_Command):
-    """`image` is a record of the zone's Glance (`image_rules.check_record`). `mark` changes whenever that does.
+    """The command that creates or updates an image from a record of the zone's Glance, during a takeover.
 
-    `replace`: the record also wins over changes that were made here. `exported`: only take the mark, since the record
-    was made of the image. With either, the zone's own data become borrowed if the record has their keys in that form.
+    `image` is that record (`image_rules.check_record`), and `mark` changes whenever the record does. With `replace`,
+    the record also overwrites changes made in the registry. With `exported`, only the mark is stored, since the record
+    was made from the image. With either, the zone's own data become borrowed (Glance's) if the record has their keys in
+    that form.
     """
 
     op: Literal["import_image"]
@@ -148,7 +163,10 @@ class ImportImage(_Command):
 
 
 class WithdrawImport(_Command):
-    """`force`: also if a user has changed or deleted the image."""
+    """The command that undoes a zone's import of an image from Glance.
+
+    With `force`, it does so even if a user has changed or deleted the image.
+    """
 
     op: Literal["withdraw_import"]
     zone: str
@@ -157,7 +175,10 @@ class WithdrawImport(_Command):
 
 
 class FinishImport(_Command):
-    """`keys` maps those of borrowed data to their new ones."""
+    """The command that makes a zone's import of an image from Glance final.
+
+    `keys` maps the keys of data borrowed from Glance to their keys as the zone's own data.
+    """
 
     op: Literal["finish_import"]
     zone: str
@@ -235,7 +256,7 @@ class SetZoneLease(_Command):
 
 
 class RetireZone(_Command):
-    """One step of a zone's retirement. `force`: begin it even if the zone is live."""
+    """The command for one step of a zone's retirement. With `force`, the retirement begins even if the zone is live."""
 
     op: Literal["retire_zone"]
     zone: str
@@ -244,13 +265,16 @@ class RetireZone(_Command):
 
 
 class RevokeCertificates(_Command, Revocation):
-    """Record a revocation."""
+    """The command that records a revocation of certificates."""
 
     op: Literal["revoke_certificates"]
 
 
 class CompactChanges(_Command):
-    """With `history_keep_s`, older histories of deleted images are removed too."""
+    """The command that removes changefeed records below the revision `floor`.
+
+    With `history_keep_s`, it also removes the histories of images that were deleted longer ago than that.
+    """
 
     op: Literal["compact_changes"]
     floor: int
@@ -264,7 +288,10 @@ class AddArchiveFile(_Command):
 
 
 class ArchiveImages(_Command):
-    """`checksums` belong to `numbers`, in their order."""
+    """The command that removes deleted images from the state once the archive file `serial` holds them.
+
+    `checksums` belong to `numbers`, in the same order.
+    """
 
     op: Literal["archive_images"]
     serial: int
@@ -286,9 +313,10 @@ class SetQuota(_Command):
 
 
 class SetMetadef(_Command):
-    """Replace a namespace of metadata definitions, or delete it with `definition` None.
+    """The command that replaces a namespace of metadata definitions, or deletes it if `definition` is None.
 
-    `base_revision`: only if this is the revision of its last change; 0: only if there is no such namespace.
+    A `base_revision` must equal the revision of the namespace's last change; 0 requires that the namespace doesn't
+    exist.
     """
 
     op: Literal["set_metadef"]
@@ -298,7 +326,7 @@ class SetMetadef(_Command):
 
 
 class SetRule(_Command):
-    """Replace a replication rule, or delete it with `rule` None."""
+    """The command that replaces a replication rule, or deletes it if `rule` is None."""
 
     op: Literal["set_rule"]
     name: str
@@ -306,13 +334,18 @@ class SetRule(_Command):
 
 
 class ApplyRules(_Command):
-    """One step of applying the rules to existing images, and of judging servers again."""
+    """The command for one step of applying the replication rules to existing images, and of evaluating servers
+    again.
+    """
 
     op: Literal["apply_rules"]
 
 
 class ForgetServers(_Command):
-    """`runs_of` is a zone from which no further backup run is expected."""
+    """The command that stops tracking the backups of the named servers.
+
+    `runs_of` is a zone from which no further backup run is expected.
+    """
 
     op: Literal["forget_servers"]
     servers: list[ServerRef]
@@ -320,7 +353,10 @@ class ForgetServers(_Command):
 
 
 class ReportServers(_Command):
-    """`last_run` is when the zone's last backup run ended, in microseconds."""
+    """The command that records the results of a zone's backup run for its servers.
+
+    `last_run` is when the zone's last run ended, in microseconds.
+    """
 
     op: Literal["report_servers"]
     zone: str
@@ -329,6 +365,8 @@ class ReportServers(_Command):
 
 
 class SetDoubts(_Command):
+    """The command that records a zone's health report on its copies, and when its data stores were last scrubbed."""
+
     op: Literal["set_doubts"]
     zone: str
     doubts: Doubts
@@ -336,7 +374,10 @@ class SetDoubts(_Command):
 
 
 class RecordDrill(_Command):
-    """`backup` is the UUID of the image that was booted in the zone. Without a `failure`, the drill has passed."""
+    """The command that records a drill: a trial restore of a server.
+
+    `backup` is the UUID of the image that was booted in the zone. Without a `failure`, the drill has passed.
+    """
 
     op: Literal["record_drill"]
     zone: str
@@ -345,6 +386,8 @@ class RecordDrill(_Command):
 
 
 class SetPlaces(_Command):
+    """The command that records the IDs of the pool, bucket, container or directories of each data store of a zone."""
+
     op: Literal["set_places"]
     zone: str
     places: dict[str, list[str] | None]
@@ -358,14 +401,19 @@ class SetPrefetched(_Command):
 
 
 class ReportHoldings(_Command):
+    """The command that records which base images a zone holds, and why it lacks the others."""
+
     op: Literal["report_holdings"]
     zone: str
     holdings: Holdings
 
 
 class OfferCopy(_Command):
-    """The image, its `home` zone and its other fields are as the zone last knew them. `replica` is the
-    protection that a rule gave the copy. `deleted`: the zone has seen the image's delete."""
+    """The command with which a zone registers a copy again that the registry has lost, as after a restore.
+
+    The image, its `home` zone and its other fields are as the zone last knew them. `replica` is the retention that a
+    rule gave the copy. `deleted` means that the zone has seen the image's delete.
+    """
 
     op: Literal["offer_copy"]
     zone: str
@@ -380,7 +428,10 @@ class OfferCopy(_Command):
 
 
 class BeginEpoch(_Command):
-    """Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range."""
+    """The command that begins a new epoch after a recovery or restore of the registry.
+
+    Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range.
+    """
 
     op: Literal["begin_epoch"]
     epoch: int
@@ -400,7 +451,7 @@ class Atomic(_Command):
 
 AtomicOperation = CreateImage | UpdateImage | DeleteImage | AllocateIds | RegisterZone
 SessionCommand = CreateImage | UpdateImage | DeleteImage
-"""What the payload of a session operation holds."""
+"""The commands that the payload of a session operation can hold."""
 
 Command = (
     CreateImage

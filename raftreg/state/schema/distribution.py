@@ -10,17 +10,18 @@ LackReason = Why | Literal["zone_unreachable", "not_reported"]
 
 
 class SomeZones(TypedDict):
-    """How many zones there are, and the first of them by name."""
+    """A set of zones in short form: their number, and the first few names in alphabetical order."""
 
     count: int
     names: list[str]
 
 
 class ImageDistribution(TypedDict):
-    """A base image in the `zones` that list it. Of those `lacking` it, the `predecessor` zones boot an earlier build.
+    """The distribution of one base image: which zones hold its data, and why the others lack them.
 
-    `equal_name`: some zone lists another base image under the same name. `verdicts` say why the predecessor stands
-    in or not, for the zones that report it.
+    `zones` counts the zones that list the image. The `predecessor` zones lack it, and boot an earlier build instead.
+    `verdicts` say why the earlier build is used or not, for the zones that report it. `equal_name` means that some zone
+    lists another base image under the same name.
     """
 
     uuid: str
@@ -36,18 +37,20 @@ class ImageDistribution(TypedDict):
 
 
 class AbsentImage(TypedDict):
-    """An image that is asked for, or is being published, and is no base image now."""
+    """A report entry for an image that was requested or is being published, but is not a base image now."""
 
     state: Literal["unknown", "uploading", "ineligible"]
     message: str
 
 
 class DistributionReport(TypedDict):
-    """`images` has the newest first; `left_out` counts the older ones beyond the limit.
+    """The report on which zones hold the base images.
 
-    By zone, `lacking` counts the images that it lacks, and `owed` those of them that it is configured to hold.
-    `publishers` are the home zones of the images that were asked for by name. The registry has all writes that such a
-    zone acknowledged more than so many seconds ago; None if the responding peer can't tell.
+    `images` has the newest first; `left_out` counts the older images beyond the limit. By zone, `lacking` counts the
+    missing images, and `owed` those of them that the zone is configured to hold.
+
+    `publishers` has the home zones of the images that were requested by name, each with a lag in seconds: the registry
+    has all writes that the zone acknowledged earlier than that. The lag is None if the responding peer doesn't know it.
     """
 
     images: list[ImageDistribution]

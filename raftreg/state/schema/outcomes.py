@@ -1,4 +1,4 @@
-"""What a command leads to: its result, and the change records for the changefeed."""
+"""The results of commands, and the change records that commands add to the changefeed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ from raftreg.state.schema.rows import (
 
 
 class _Revised(TypedDict):
-    """`revision` is the registry-wide revision after the command. `replayed`: this is the result of an earlier try."""
+    """The fields that results of commands share.
+
+    `revision` is the registry-wide revision after the command. `replayed` marks the stored result of an earlier
+    attempt.
+    """
 
     revision: int
     replayed: NotRequired[Literal[True]]
@@ -51,7 +55,10 @@ ImportOutcome = Literal["created", "updated", "unchanged", "merged", "exists", "
 
 @final
 class ImportStep(_Revised):
-    """`differs` names what a merged or existing image has otherwise than the record."""
+    """The result of importing an image from Glance, or of finishing or undoing that import.
+
+    `differs` names the fields in which a merged or existing image differs from Glance's record.
+    """
 
     uuid: str
     number: int | None
@@ -83,7 +90,7 @@ class BlocksSealed(_Revised):
 
 
 class SessionBefore(TypedDict):
-    """The session before the one that was opened."""
+    """A gateway's previous session, and the sequence number of its last applied operation."""
 
     session: str
     last_sequence: int
@@ -91,7 +98,10 @@ class SessionBefore(TypedDict):
 
 @final
 class SessionOpened(_Revised):
-    """How far a session got. `diverged`: it is fenced, since it contradicts what the gateway knows."""
+    """The result of opening a gateway session: how many of its operations the registry has applied.
+
+    `diverged` means that the session is unusable: it is fenced, or contradicts the gateway's state.
+    """
 
     session: str
     last_sequence: int
@@ -102,13 +112,13 @@ class SessionOpened(_Revised):
     epoch: int
     epoch_revision: int
     epoch_began: int
-    # How many operations may be unanswered, if they can be sent `ahead`.
+    # How many operations may be unacknowledged, if they can be sent `ahead`.
     window: NotRequired[int]
 
 
 @final
 class OperationApplied(TypedDict):
-    """Result of a session operation, with that of the command in its payload."""
+    """The result of a session operation, which wraps the result of the command in its payload."""
 
     sequence: int
     result: Result
@@ -122,7 +132,9 @@ class ZoneWritten(_Revised):
 
 @final
 class ZoneRetiring(_Revised):
-    """`more`: the command must be repeated until no image names the zone."""
+    """The result of one step of a zone's retirement. With `more`, the command must be repeated until no image names the
+    zone.
+    """
 
     zone: Zone
     more: bool
@@ -130,7 +142,9 @@ class ZoneRetiring(_Revised):
 
 @final
 class ChangesCompacted(_Revised):
-    """`more`: the command must be repeated to reach the floor that was asked for."""
+    """The result of one step of changefeed compaction. With `more`, the command must be repeated to reach the requested
+    floor.
+    """
 
     floor: int
     more: bool
@@ -138,7 +152,7 @@ class ChangesCompacted(_Revised):
 
 @final
 class CertificatesRevoked(_Revised):
-    """`fenced`: whether a gateway had a live session."""
+    """The result of a revocation. `fenced` is true if it ended a gateway's live session."""
 
     revocation: Revocation
     fenced: bool
@@ -151,7 +165,7 @@ class QuotaSet(_Revised):
 
 @final
 class MetadefSet(_Revised):
-    """`changed`: whether the namespace was not like this before."""
+    """The result of setting a namespace of metadata definitions. `changed` is false if it had that content already."""
 
     namespace: str
     changed: bool
@@ -165,14 +179,17 @@ class RuleSet(_Revised):
 
 @final
 class ArchiveChanged(_Revised):
-    """`serial` is that of the newest file."""
+    """The result of a command that changes the archive. `serial` is the serial number of the newest archive file."""
 
     serial: int
 
 
 @final
 class RulesApplied(_Revised):
-    """`images`: how many were changed. `more`: the command must be repeated."""
+    """The result of one step of applying the replication rules.
+
+    `images` counts the changed images. With `more`, the command must be repeated.
+    """
 
     images: int
     more: bool
@@ -211,7 +228,9 @@ class EpochBegun(_Revised):
 
 @final
 class LevelRaised(_Revised):
-    """`more`: the command must be repeated until the migration is done."""
+    """The result of raising the feature level. With `more`, the command must be repeated until the migration is
+    done.
+    """
 
     level: int
     more: bool
@@ -253,7 +272,9 @@ Ok = (
 
 
 class Refusal(TypedDict, total=False):
-    """Why a command was refused: `code` and `message` always, and what belongs to the code."""
+    """The reason why a command was refused. `code` and `message` are always present; the other fields depend on the
+    code.
+    """
 
     code: str
     message: str
@@ -320,8 +341,11 @@ class _Change(TypedDict):
 
 
 class ImageChange(_Change):
-    """`changed` names attributes. `before` is who saw the image until now, where that is different afterwards.
-    `withdrawn` comes with `deleted`: the image has no tombstone, its data stay, and its UUID may return."""
+    """The changefeed record of a created, updated or deleted image.
+
+    `changed` names attributes. `before` is who could see the image previously, if that has changed. `withdrawn` comes
+    with `deleted` when an import is undone: the image has no tombstone, its data stay, and its UUID may be used again.
+    """
 
     kind: Literal["image"]
     number: int
@@ -352,7 +376,7 @@ class SessionChange(_Change):
 
 
 class BlockChange(_Change):
-    """A block that was made, or how many of a session were `sealed`."""
+    """The changefeed record of a new ID block, or of the number of a session's blocks that were `sealed`."""
 
     kind: Literal["block"]
     block: NotRequired[Block]
@@ -378,7 +402,7 @@ class LevelChange(_Change):
 
 
 class MetadefChange(_Change):
-    """`metadef` is None for a namespace that was deleted."""
+    """The changefeed record of a namespace of metadata definitions. `metadef` is None if it was deleted."""
 
     kind: Literal["metadef"]
     namespace: str
@@ -386,7 +410,7 @@ class MetadefChange(_Change):
 
 
 class RuleChange(_Change):
-    """`rule` is None for one that was deleted."""
+    """The changefeed record of a replication rule. `rule` is None if it was deleted."""
 
     kind: Literal["rule"]
     name: str

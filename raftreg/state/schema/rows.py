@@ -1,4 +1,4 @@
-"""The rows of the replicated state, and what queries make of them."""
+"""The rows of the replicated state, and the results of queries on them."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ Capability = str | int | bool | None
 
 
 class Location(TypedDict):
-    """One copy of an image's data. `zone` is None for a store that belongs to no zone; `key` names one image's data.
+    """The record of one copy of an image's data: `key` in the data store `store` of `zone`.
 
-    `placed_by`: the other zone whose gateway put the copy there, if one did. `prefetched`: its zone has fetched it
-    unasked, and may drop it.
+    A location that a client wrote directly to the registry may lack zone, size and digests. `placed_by` is the other
+    zone whose gateway wrote the copy, if any. `prefetched` means that the zone fetched the copy ahead of demand, and
+    may drop it.
     """
 
     zone: str | None
@@ -34,7 +35,7 @@ class Location(TypedDict):
 
 
 class Member(TypedDict):
-    """A project that an image is shared with."""
+    """The state of an image's share with one project."""
 
     status: MemberStatus
     can_share: bool
@@ -43,9 +44,9 @@ class Member(TypedDict):
 
 
 class Replica(TypedDict, total=False):
-    """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image.
+    """The copy that replication rules require in one zone: its data `store`, and its retention period after a delete.
 
-    `or_stores` are those of further rules, for a zone that lacks the first; None is its default store.
+    `or_stores` are the stores of further rules, for a zone that lacks `store`; None stands for its default store.
     """
 
     store: str
@@ -54,11 +55,12 @@ class Replica(TypedDict, total=False):
 
 
 class Replication(TypedDict):
-    """What replication rules want of an image.
+    """The copies that replication rules require of an image.
 
-    `rules`: for each that covers it, since when it lacks a copy; None: it has all. `zones` are to hold a copy beside
-    the original. `origin`: its home zone before that was retired, or before it was undeleted in another.
-    `of_volumes`: it only refers to snapshots in Cinder, so its copies protect nothing.
+    `rules` maps each rule that covers the image to the time since which a copy is missing, or to None if none is.
+    `zones` must hold a copy in addition to the original. `origin` is the image's home zone before that was retired, or
+    before the image was undeleted in another zone. With `of_volumes`, the image only refers to snapshots in Cinder, so
+    its copies protect nothing.
     """
 
     rules: dict[str, int | None]
@@ -68,16 +70,17 @@ class Replication(TypedDict):
 
 
 class ServerRef(TypedDict):
-    """Names a server."""
+    """A reference to a Nova server, by its ID and project."""
 
     server: str
     project: str | None
 
 
 class BackupOf(ServerRef, total=False):
-    """What the registry has accepted of a backup's claims. An empty `server`: it is no backup, but an upload of one.
+    """The server that an image is a backup of, as far as the registry has accepted that from the image's properties.
 
-    `admin` is the project whose administrator made it. `raftreg.service.recovery_points` explains the other fields.
+    An empty `server` marks an earlier backup that was uploaded again, and doesn't count as a backup. `admin` is the
+    project whose administrator made the backup. `raftreg.service.recovery_points` explains the other fields.
     """
 
     admin: str
@@ -154,8 +157,11 @@ class Image(_Attributes):
 
 
 class Tombstone(TypedDict):
-    """What remains of a deleted image. `holders` are the zones that may still have its data. If all zones in
-    `imported` undo their import, it is removed."""
+    """The row that remains of a deleted image.
+
+    `holders` are the zones that may still have its data. The row is removed if all zones in `imported` undo their
+    import.
+    """
 
     number: int
     uuid: str
@@ -180,7 +186,10 @@ class Tombstone(TypedDict):
 
 
 class UnfinishedImport(TypedDict):
-    """An image that a zone has imported, with its locations there. `state` says what users have done with it since."""
+    """An image whose import from a zone's Glance is not final yet, with its locations in that zone.
+
+    `state` shows whether users have changed or deleted the image since.
+    """
 
     uuid: str
     number: int
@@ -192,7 +201,7 @@ class UnfinishedImport(TypedDict):
 
 @final
 class DeletedImage(TypedDict):
-    """What queries return for a deleted image."""
+    """The result of a query for an image that was deleted."""
 
     deleted: Literal[True]
     number: int
@@ -219,7 +228,10 @@ ActKind = Literal[
 
 
 class Act(TypedDict):
-    """What a user did to an image. `more` further acts of this user and kind, up to the time `until`, are not kept."""
+    """One entry in an image's history: an action of a user.
+
+    `more` counts further actions of the same user and kind, up to the time `until`, which are not stored singly.
+    """
 
     revision: int
     time: int
@@ -235,9 +247,10 @@ class Act(TypedDict):
 
 
 class DeletionStatus(TypedDict):
-    """Whether an image still exists; `revision` is that of its delete. `fate` is a name of the API.
+    """The registry's response on whether an image is live, deleted or unknown.
 
-    In the zones `last_in`, the deleted image is the last copy of its server, and must stay.
+    `revision` is the revision of the delete. In the zones `last_in`, the deleted image is the last copy of its server,
+    and must stay. The key `fate` is part of the released API.
     """
 
     fate: Literal["live", "deleted", "unknown"]
@@ -246,7 +259,9 @@ class DeletionStatus(TypedDict):
 
 
 class Audience(TypedDict):
-    """What decides which tenants and zones see an image; `members` are projects, `replication` has `zones`."""
+    """The fields of an image that decide which tenants and zones see it. `members` are projects; `replication` has only
+    the key `zones`.
+    """
 
     owner: str | None
     visibility: Visibility
@@ -257,7 +272,9 @@ class Audience(TypedDict):
 
 
 class DataOwner(TypedDict):
-    """The image that has certain data, in this zone. `placed_by` is the zone that put them into another one."""
+    """The image that owns a data key, and the zone that holds the data. `placed_by` is the other zone that wrote them
+    there, if any.
+    """
 
     number: int
     uuid: str
@@ -266,7 +283,7 @@ class DataOwner(TypedDict):
 
 
 class ImageRef(TypedDict, total=False):
-    """Names an image by `number`, `uuid` or both; in a session also by the `sequence` of its create alone."""
+    """A reference to an image by `number`, `uuid` or both; in a session also by the `sequence` of its create alone."""
 
     number: int
     uuid: str
@@ -277,14 +294,18 @@ class ImageRef(TypedDict, total=False):
 
 
 class ZoneGateway(TypedDict):
-    """A gateway as its zone lists it. `revoked`: it has not registered since its certificate was revoked."""
+    """A gateway's entry in the row of its zone. `revoked` means that it has not registered since its certificate was
+    revoked.
+    """
 
     endpoint: str | None
     revoked: NotRequired[bool]
 
 
 class Revocation(TypedDict):
-    """The authority's signed word that certificates of this role and name which it issued until then are invalid."""
+    """The CA's signed statement that the certificates of this role and name, issued up to `issued_until`, are
+    invalid.
+    """
 
     role: str
     name: str
@@ -293,7 +314,9 @@ class Revocation(TypedDict):
 
 
 class Retirement(TypedDict):
-    """The end of a zone. Images from `next_number` on may still name the zone; None: no image does."""
+    """The progress of a zone's retirement. Images from `next_number` on may still name the zone; if it is None, no
+    image does.
+    """
 
     at: int
     new_home: str
@@ -301,7 +324,7 @@ class Retirement(TypedDict):
 
 
 class Zone(TypedDict):
-    """A zone. `since` is when `live` last changed; `gateways` are by name."""
+    """The row of a registered zone. `since` is when `live` last changed; `gateways` are keyed by name."""
 
     zone: str
     version: int
@@ -324,7 +347,9 @@ class LostImage(TypedDict):
 
 
 class RetirementReport(TypedDict):
-    """What retiring a zone does to a part of the images. `next` is the first number of the next part, or None."""
+    """One page of the report on how retiring a zone affects images. `next` is the first image number of the next page,
+    or None.
+    """
 
     zone: Zone
     rehomed: int
@@ -334,7 +359,7 @@ class RetirementReport(TypedDict):
 
 
 class Gateway(TypedDict):
-    """A gateway. `session` is the one in force, `sessions` all that are stored, `token` the last fencing token."""
+    """The row of a gateway: its current `session`, all its stored `sessions`, and its latest fencing `token`."""
 
     gateway: str
     zone: str
@@ -344,9 +369,10 @@ class Gateway(TypedDict):
 
 
 class Session(TypedDict):
-    """A gateway session. `blocks` are the first numbers of its live ID blocks, `follows` is the session before it.
+    """The row of a gateway session, through which each write of the gateway is applied once and in order.
 
-    `lacked`: how many operations of an older epoch the gateway had to send again.
+    `blocks` are the first numbers of its live ID blocks, and `follows` is the previous session. `lacked` counts the
+    operations of an older epoch that the gateway had to send again.
     """
 
     session: str
@@ -365,7 +391,7 @@ class Session(TypedDict):
 
 
 class Block(TypedDict):
-    """A range of image numbers. One that a new epoch skipped has no gateway, zone and session."""
+    """An ID block: a range of image numbers. A range that a new epoch skipped has no gateway, zone or session."""
 
     first: int
     last: int
@@ -377,7 +403,10 @@ class Block(TypedDict):
 
 
 class Epoch(TypedDict):
-    """An epoch: the numbers `skipped_from` to `next_id` - 1 were skipped at its start."""
+    """The start of an epoch, the period between two recoveries or restores of the registry.
+
+    The image numbers from `skipped_from` to `next_id` - 1 were skipped then.
+    """
 
     epoch: int
     next_id: int
@@ -387,7 +416,9 @@ class Epoch(TypedDict):
 
 
 class Project(TypedDict):
-    """What a project owns, and its quota; None: no limit. `bytes` counts each copy that no rule has added."""
+    """A project's usage and quota; a quota of None is unlimited. `bytes` counts each copy that no replication rule has
+    added.
+    """
 
     project: str
     images: int
@@ -397,7 +428,7 @@ class Project(TypedDict):
 
 
 class Metadef(TypedDict):
-    """A namespace of metadata definitions with all that is in it. `revision` is that of its last change.
+    """A namespace of metadata definitions with its content. `revision` is the revision of its last change.
 
     `definition` is as clients of the Images API write it: {"display_name", "description", "visibility", "protected",
     "owner", "properties", "objects", "tags", "resource_type_associations"}, each of them optional.
@@ -411,9 +442,10 @@ class Metadef(TypedDict):
 
 
 class Rule(TypedDict, total=False):
-    """A replication rule. It covers the images of any of `from_zones` and `projects` with all `tags` and `properties`.
+    """A replication rule, which selects images and names the zones that must hold their data.
 
-    They live in all `to_zones`; or in as many zones as `copies` says, of which the further ones are from `to_zones`.
+    It covers the images of any of `from_zones` and `projects` that have all `tags` and `properties`. They are copied to
+    all `to_zones`; or, with `copies`, to enough of `to_zones` that this many zones hold them.
     """
 
     from_zones: list[str]
@@ -427,9 +459,9 @@ class Rule(TypedDict, total=False):
 
 
 class RuleReport(TypedDict):
-    """The images that a rule covers, those `missing` a copy, and for how long the first of them has been.
+    """The status of a replication rule: how many images it covers, how many are `missing` a copy, and the longest wait.
 
-    Those `without_data` are snapshots of volume-backed servers.
+    `without_data` counts snapshots of volume-backed servers.
     """
 
     rule: Rule
@@ -442,7 +474,9 @@ class RuleReport(TypedDict):
 
 
 class RulesReport(TypedDict):
-    """`applying`: a change has not reached all images yet, so the sums are incomplete."""
+    """The status of all replication rules. While `applying`, a change has not reached all images, so the sums are
+    incomplete.
+    """
 
     rules: dict[str, RuleReport]
     applying: bool

@@ -1,4 +1,4 @@
-"""The report by server, and what zones contribute to it."""
+"""Types of the report on whether each server can be restored, and of the zones' input to it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ServerState = Literal[
     "vtpm",
 ]
 ExemptState = Literal["deleted", "excluded"]
-"""Such servers need no backup."""
+"""The states of servers that need no backup."""
 
 
 class ZoneFinding(Finding):
@@ -30,8 +30,11 @@ class ZoneFinding(Finding):
 
 
 class Doubts(TypedDict):
-    """What a zone knows against its copies, beside lost locations. With a `problem`, none counts as readable. `owners`
-    are projects that can't log in there. `kept` are numbers of deleted images whose copies it can't read."""
+    """A zone's health report: the reasons, apart from lost locations, why its copies may not be restorable.
+
+    With a `problem`, no copy counts as readable. `owners` are projects that can't log in there. `kept` are the numbers
+    of deleted images whose retained copies the zone can't read.
+    """
 
     problem: str | None
     owners: list[str]
@@ -39,18 +42,21 @@ class Doubts(TypedDict):
 
 
 class Place(TypedDict):
-    """Where a data store keeps its objects. `is_used`: its zone still has the store."""
+    """The IDs of the pool, bucket, container or directories in which a data store keeps its objects.
+
+    An empty ID is unknown. `is_used` means that the zone still has the store.
+    """
 
     ids: list[str]
     is_used: bool
 
 
 Places = dict[str, Place]
-"""By the name of the store."""
+"""The physical storage of a zone's data stores, by store name."""
 
 
 class ServerBackup(TypedDict):
-    """A backup, and the zones that can read it. One that is `deleted` is a last copy there."""
+    """A server's backup, and the zones that can read it. If it is `deleted`, these zones retain it as a last copy."""
 
     uuid: str
     name: str | None
@@ -71,7 +77,7 @@ class ServerDrill(TypedDict):
 
 
 class StoreScrub(TypedDict):
-    """A data store, and when the last scrub began that has read all of it; None if none has."""
+    """A data store, and the start time of its last complete scrub; None if no scrub has completed."""
 
     zone: str
     store: str
@@ -79,11 +85,12 @@ class StoreScrub(TypedDict):
 
 
 class ServerReport(TypedDict):
-    """`copy` is the root disk of the recovery point that a restore chooses, and `age_s` the age of that.
+    """The report on one server: whether it can be restored, and from which backup.
 
-    `restorable`: a zone with that copy is reachable and lets the project in, and a restore doesn't leave it out.
-    `drill` is the last one. `scrubs` has the stores that hold the copy; it is None below feature level 6.
-    `disks` are the UUIDs of all images of the recovery point. `quiesced` is None if its backup doesn't say.
+    `copy` is the root disk of the recovery point that a restore chooses, and `age_s` its age. `restorable` means that a
+    zone with that copy is reachable, that the project can log in there, and that a restore doesn't skip the server.
+    `drill` is the last trial restore. `scrubs` has the stores that hold the copy; it is None below feature level 6.
+    `disks` are the UUIDs of all images of the recovery point. `quiesced` is None if the backup doesn't record it.
     """
 
     server: str
@@ -105,10 +112,11 @@ class ServerReport(TypedDict):
 
 
 class ZoneServers(TypedDict):
-    """Servers `without_copy` have none that is restorable now. `oldest_s` is the highest age among the others.
+    """The totals of the server report for one zone.
 
-    The `exempt` servers count in no other field. `last_run_s` is the time since the zone's last backup run, if it has
-    reported one; of several zones, the longest.
+    Servers `without_copy` have no copy that is restorable now; `oldest_s` is the highest recovery point age among the
+    others. The `exempt` servers count in no other field. `last_run_s` is the time since the zone's last reported backup
+    run; for several zones, the longest.
     """
 
     servers: int
@@ -120,14 +128,16 @@ class ZoneServers(TypedDict):
 
 
 class AgeRange(TypedDict):
-    """The servers whose copy is older than in the range before, and at most `max_s` old; None: any age."""
+    """One bucket of the histogram of recovery point ages: older than the previous bucket, and at most `max_s` old
+    (None: unbounded).
+    """
 
     max_s: int | None
     servers: int
 
 
 class ServerSums(ZoneServers):
-    """`applying`: a change has not reached all servers yet."""
+    """The totals of the server report for all zones. While `applying`, a change has not reached all servers."""
 
     zones: dict[str, ZoneServers]
     ages: list[AgeRange]
@@ -135,13 +145,18 @@ class ServerSums(ZoneServers):
 
 
 Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted"]
-"""`unrecorded`: it should be a last copy, and is not recorded as one. `superseded`: the zone has another backup in its
-place. `given_up`: its server's backups were all deleted on purpose, or the server was forgotten. `unneeded`: no rule
-sends that server's backups to the zone any more. `deleted`: the image is deleted, and no server was named."""
+"""The registry's view of a zone's copy, from which the zone decides whether it may delete the data.
+
+- `unrecorded`: it should be a last copy, but is not recorded as one.
+- `superseded`: the zone has another backup in its place.
+- `given_up`: its server's backups were all deleted on purpose, or the server was forgotten.
+- `unneeded`: no rule sends that server's backups to the zone any more.
+- `deleted`: the image is deleted, and no server was named.
+"""
 
 
 class CopyRef(TypedDict):
-    """Names the image of a copy. If `number` is given, either it or `created_at` must match."""
+    """A reference to the image of a zone's copy. If `number` is given, either it or `created_at` must match."""
 
     uuid: str
     number: NotRequired[int]
@@ -150,9 +165,12 @@ class CopyRef(TypedDict):
 
 
 class CopyStanding(TypedDict):
-    """`keys` are those of the zone's data that the live image or the retained copy has. `successors` are the zone's
-    recovery points that supersede it, as far as the registry knows, each with the locations of each disk.
-    `is_missing`: a last copy doesn't count until its zone has found its data, and offers it."""
+    """The registry's response on whether a zone's copy is still needed.
+
+    `keys` are the zone's data keys that the live image or the retained copy has. `successors` are the zone's recovery
+    points that supersede the copy, as far as the registry knows, each with the locations of each disk. With
+    `is_missing`, a last copy doesn't count until its zone has found the data and registered them again.
+    """
 
     standing: Standing
     number: int | None

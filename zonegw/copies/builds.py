@@ -1,4 +1,7 @@
-"""Builds: the public images as prefetch sees them. Which it fetches, whereto, and in which order."""
+"""Decides which images are prefetched, where their data go, and in which order they are fetched.
+
+A *build* is one version of a public image, such as this week's Ubuntu image.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -13,14 +16,19 @@ from zonegw.records import Image
 
 
 class Place(Enum):
+    """The form in which this zone holds prefetched data."""
+
     CACHE = auto()
     PIN = auto()
-    COPY = auto()  # an ordinary one, which stays
+    COPY = auto()  # an ordinary, permanent copy
     PREFETCHED_COPY = auto()
 
 
 class Target(NamedTuple):
-    """`store` None is the default one. `is_default`: no [cache.prefetch] has chosen the target."""
+    """The destination of an image's prefetched data: the data cache or a data store.
+
+    A `store` of None means the default store. `is_default` means that no `[cache.prefetch]` rule chose the target.
+    """
 
     place: Place
     store: str | None = None
@@ -32,7 +40,7 @@ class Target(NamedTuple):
 
 
 def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -> Target | Why:
-    """Where the settings want the image's data, or why nowhere."""
+    """Return where the settings want the image's data prefetched to, or the reason why they are not prefetched."""
     rules = config.cache.prefetch
     may_prefetch = holds_public and level >= public_images.LEVEL
     if not listing.is_listed(image, config.zone):
@@ -49,7 +57,10 @@ def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -
 
 
 class Build(NamedTuple):
-    """What a scan keeps of an image. `lack` is why the zone doesn't hold it. It `is_due` if prefetch has work to do."""
+    """The summary of one image that a prefetch scan keeps.
+
+    `lack` is the reason why this zone doesn't hold the data, or None. `is_due` means that they are still to be fetched.
+    """
 
     uuid: str
     number: int | None
@@ -66,17 +77,18 @@ class Build(NamedTuple):
 
 
 def kind_of(image: Image) -> tuple[str | None, ...]:
-    """Equal for the builds of one operating system, as far as their metadata tell."""
+    """Return a grouping key that is equal for one owner's builds of the same operating system, judging by metadata."""
     if "os_distro" not in (properties := image["properties"]):
         return image["owner"], DATE_SUFFIX.sub("", image["name"] or "")
     return image["owner"], *map(properties.get, ("os_distro", "os_version", "architecture"))
 
 
 def ranked(builds: Iterable[Build]) -> list[Build]:
-    """In the order of fetching: the newest build of each kind, then the second of each, and superseded ones last.
+    """Sort builds into fetch order: the newest of each operating system, then the second newest, and superseded ones
+    last.
 
-    A new zone has seen no name move. So a build is also superseded if a newer one for its architecture has its name
-    without the date.
+    A new zone has not seen any name move from one build to the next. So a build is also marked as superseded if a newer
+    build of the same owner and architecture has its name without the date suffix.
     """
     newer = set[tuple[object, ...]]()
     generations = Counter[tuple[object, ...]]()

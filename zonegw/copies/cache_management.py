@@ -1,4 +1,4 @@
-"""What operators and administrators do with the cache of other zones' image data."""
+"""Lets operators and administrators inspect, fill and clear the cache of other zones' image data."""
 
 from zonegw.blobs.cache.cached_images import CachedImage, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -10,7 +10,7 @@ from zonegw.records import Image
 
 
 class CacheManagement:
-    """Use cases. Images are named by UUID."""
+    """The use cases that list, fetch and evict the images in this gateway's data cache."""
 
     def __init__(self, images: Images, cache: DataCache, cached: CachedImages, prefetch: Prefetch) -> None:
         self._images = images
@@ -19,7 +19,10 @@ class CacheManagement:
         self._prefetch = prefetch
 
     def remote(self, uuid: str) -> tuple[Image, int]:
-        """An image without a permanent copy in this zone, and its size. Raises NotFound, Conflict."""
+        """Return the image and its size, after checking that it can be cached.
+
+        Raises NotFound, or Conflict if the image has no data, has no known size, or has a permanent copy in this zone.
+        """
         image = self._images.catalogue.get(self._images.store.read(), uuid)
         if image is None:
             raise NotFound(f"no image has the UUID {uuid}")
@@ -32,18 +35,20 @@ class CacheManagement:
         return image, image["size"]
 
     def fetch(self, uuid: str) -> None:
-        """Fetch the data in the background, after those that clients wait for. Raises NotFound, Conflict, and
-        Unavailable if too many images wait."""
+        """Queue the image's data for a background fetch, which has lower priority than clients' downloads.
+
+        Raises NotFound, Conflict, or Unavailable if too many images are queued.
+        """
         image, size = self.remote(uuid)
         if not (self._cache.has(image["locations"]) or prefetched.in_zone(image, self._images.zone)):
             self._prefetch.want(uuid, size)
 
     def queued(self) -> list[str]:
-        """Images whose data are still to be fetched, or are being fetched."""
+        """Return the UUIDs of the images whose data are queued for fetching or are being fetched."""
         return sorted({*self._cached.asked(), *(fetch.uuid for fetch in self._cache.fetching().values())})
 
     def cached(self) -> list[tuple[CachedImage, str]]:
-        """The images that are cached, with the keys of their data."""
+        """Return the cached images, each with the key of its data."""
         return [(image, image.key) for image in self._cached.all() if image.key is not None]
 
     def evict(self, uuid: str) -> int:

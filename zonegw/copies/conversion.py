@@ -1,7 +1,7 @@
-"""Conversion: rewrites the images of a store in the form that its setting `deduplicate` asks for.
+"""Rewrites the images of a data store as deduplicated chunks or as whole objects, to match its `deduplicate` setting.
 
-The new form is an ordinary arrival under a new key. One write to the registry exchanges the locations, and only its
-result makes the old data garbage. So an interruption loses nothing, and a repetition skips what is done.
+The new form is written under a new key, like any upload. One write to the registry exchanges the locations, and the old
+data become garbage only when it succeeds. So an interruption loses nothing, and a second run skips converted images.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ from zonegw.records import Image, Location, UploadRow
 
 logger = logging.getLogger(__name__)
 
-# Then the fault is hardly in the images.
+# A conversion stops after this many failures, because their cause is then unlikely to be in the images.
 _FAILURES_MAX = 100
 
 
 @dataclass(slots=True)
 class Progress:
-    """`failed` has a reason for each image."""
+    """The progress of one data store's conversion. `failed` maps the UUID of each failed image to the reason."""
 
     store: str
     deduplicate: bool
@@ -43,7 +43,10 @@ class Progress:
 
 
 class Conversion:
-    """At the zone's leader. `progress` is that of the last conversion since it began to lead."""
+    """Converts one data store at a time to or from deduplicated form, at the zone's leader.
+
+    `progress` describes the latest conversion since this gateway became the leader.
+    """
 
     def __init__(self, images: Images, ingest: Ingest, arrivals: Arrivals, reader: Reader) -> None:
         self._images = images
@@ -56,7 +59,10 @@ class Conversion:
         self.progress: Progress | None = None
 
     def begin(self, store: str) -> Progress:
-        """Begin, unless it runs. Raises BadRequest, Conflict, Degraded."""
+        """Start converting `store` unless that is already under way, and return the progress.
+
+        Raises BadRequest, Conflict or Degraded.
+        """
         if store not in self._own.pack_stores:
             raise BadRequest(f"no store {store!r:.80} can be converted; there are: {', '.join(self._own.pack_stores)}")
         if self.progress is None or not self.progress.is_running:
@@ -74,7 +80,7 @@ class Conversion:
             raise Degraded("a conversion needs the registry, which this zone can't reach now: try again later")
 
     async def run(self) -> None:
-        """Never returns."""
+        """Carry out the requested conversions one after the other, until cancelled."""
         while True:
             progress = await self._wanted.get()
             try:
@@ -96,7 +102,11 @@ class Conversion:
                         return
 
     async def _in_other_form(self, progress: Progress) -> AsyncGenerator[tuple[Image, Location]]:
-        """The oldest first, so that each backup builds on the one before. Borrowed data stay as they are."""
+        """Yield (image, location) for the store's copies that are still to be converted.
+
+        The oldest image comes first, so that each backup is deduplicated against the previous one. Data that are
+        borrowed from another service, or that have no SHA-512 hash, are skipped.
+        """
         read = self._store.read
         rows = self._images.limits.list_chunk_rows
         after: bytes | None = None

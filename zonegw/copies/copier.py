@@ -1,7 +1,7 @@
-"""The copier brings an image into a store of this zone: for `copy-image`, prefetch, replication rules and repair.
+"""Copies an image's data into a data store of this zone, for `copy-image`, prefetch, replication rules and repair.
 
-The image gets the location only after all bytes are in the store and match its digests. Callers in one process share a
-task. Among the gateways of a group the leader admits one, and the others wait for it.
+The image gets the new location only after all bytes are in the store and match its digests. Callers in one process that
+want the same copy share a task. In a group, the leader lets one gateway make the copy, and the others wait for it.
 """
 
 import asyncio
@@ -36,12 +36,12 @@ from zonegw.stores.interface import Target
 
 logger = logging.getLogger(__name__)
 
-# Copies at once that no client waits for. Those of clients have the places of their imports.
+# The number of concurrent background copies. Copies that clients request are bounded by the limit on imports.
 COPIES_MAX = 8
 _SWEEP_S = 60
-# Between two questions whether another gateway has finished.
+# The longest interval between two checks of whether another gateway has finished the copy.
 _LOOK_MAX_S = 1.0
-# An order that follows its upload at once can overtake the changefeed.
+# Another zone's request for a copy can arrive before the changefeed delivers the image. These bound the polling for it.
 _FEED_LOOKS = 50
 _FEED_LOOK_S = 0.1
 
@@ -51,8 +51,11 @@ Assemble = Callable[[Listed], Awaitable[StoredLocation]]
 
 @dataclass(slots=True)
 class _Copy:
-    """`request` is that of the client that began it. It `is_urgent` once a client waits. `caches` are further sources
-    that may have the data."""
+    """The state of one running copy of an image into a data store.
+
+    `request` is the client's request that started it, if any. `is_urgent` is set once a client waits for it. `caches`
+    are further sources that may have the data.
+    """
 
     uuid: str
     store: str
@@ -60,16 +63,16 @@ class _Copy:
     caches: Sequence[Copy] = ()
     is_prefetched: bool = False
     is_urgent: bool = False
-    # Sources that gave other data than the image has: this zone's own, and those of other zones.
+    # Sources to skip because their data were unusable: this zone's own data, and copies in other zones.
     skips_own: bool = False
     skipped: set[Copy] = field(default_factory=set)
-    # Whether all its bytes pass this gateway, to be compared with the sha512.
+    # Whether all bytes must pass through this gateway, to be compared with the SHA-512 hash.
     reads_all: bool = False
     task: asyncio.Task[None] = field(init=False)
 
 
 class Copying:
-    """The copies of one process. They last through all roles of its gateway."""
+    """The running copies of this process, and their shared resources. They outlive changes of leadership."""
 
     def __init__(self, link: Link, journals: Journals) -> None:
         self.link = link
@@ -87,11 +90,11 @@ class Copying:
 
 
 class _NextSource(DataUnavailable):
-    """The source was of no use, and there is another one."""
+    """An attempt to copy failed, but another attempt with a different source or method may succeed."""
 
 
 class Copier:
-    """Works at any gateway of a group."""
+    """Makes verified copies of images in this zone's data stores. It works at any gateway of a group."""
 
     def __init__(self, images: Images, ingest: Ingest, reader: Reader, copying: Copying) -> None:
         self._images = images
@@ -113,12 +116,12 @@ class Copier:
         *,
         is_prefetched: bool = False,
     ) -> None:
-        """Return when the image has a verified copy in this store of this zone; None is the default one.
+        """Ensure that the image has a verified copy in `store`, or in this zone's default store if `store` is None.
 
-        With the `request` of a client, whose rights the caller has checked, the copy gets bandwidth first and is bound
-        by the quota. It goes on if the caller is cancelled. Raises NotFound, Conflict for an image without data,
-        BadRequest for an unknown store, StorageFull, QuotaExceeded, OutcomeUnknown, and Unavailable, after which
-        another call resumes.
+        With a client's `request`, which the caller must have authorized, the copy has priority for bandwidth and is
+        bound by the quota. Copying continues if the caller is cancelled. Raises NotFound, Conflict for an image without
+        data, BadRequest for an unknown store, StorageFull, QuotaExceeded, OutcomeUnknown, or Unavailable, after which
+        another call resumes the copy.
         """
         copying = self._copying
         name = self._own.chosen(store).name
@@ -126,7 +129,7 @@ class Copier:
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
             return await self._make_permanent(uuid, name, request)
         for lost in self._reader.in_this_zone(image) if request is None else ():
-            # Nothing is fetched for a disk that is not mounted, nor when it is back.
+            # Don't fetch data again that were only missing because their disk was not mounted.
             if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
                 raise DataUnavailable(f"its data are back in store {name}, which the registry will learn soon")
         project = image["owner"] or ""
@@ -144,7 +147,10 @@ class Copier:
         return await self._make_permanent(uuid, name, request)
 
     async def _make_permanent(self, uuid: str, store: str, request: Request | None) -> None:
-        """Not for Nova's request on behalf of another project, which would cost the owner's quota."""
+        """Turn a prefetched copy into a permanent one, if the image's owner or an administrator requested the copy.
+
+        A request that Nova makes for another project doesn't do that, because it would use up the owner's quota.
+        """
         if request is not None:
             image = self._image(uuid)
             is_prefetched = any("prefetched" in at for at in in_store(image, self._own.zone, store))
@@ -152,7 +158,7 @@ class Copier:
                 await self._ingest.ask(MakePermanent(uuid, request))
 
     async def interrupt(self, uuid: str) -> bool:
-        """End the copies of the image for which no client waits; returns whether there were any."""
+        """Cancel the image's running copies that no client waits for, and return whether there were any."""
         tasks = [copy.task for copy in self._copying.running.values() if copy.uuid == uuid and not copy.is_urgent]
         if tasks := [task for task in tasks if task.cancel()]:
             await asyncio.wait(tasks)
@@ -160,7 +166,10 @@ class Copier:
         return bool(tasks)
 
     async def keep(self, image: Image, body: AsyncIterator[bytes]) -> None:
-        """Make a copy in the default store of data that no location has. Raises GatewayError."""
+        """Verify `body` and store it as the image's copy in the default store. Raises GatewayError.
+
+        This is for an image whose data are no longer available at any location.
+        """
         is_prefetched = level.in_force(self._images.store.committed()) >= public_images.LEVEL
         async with self._ingest.arrival() as arrival:
             await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], self._own.default, is_prefetched))
@@ -193,7 +202,7 @@ class Copier:
         return False
 
     async def sweep(self) -> None:
-        """Delete the journals that no copy will need; never returns."""
+        """Periodically delete the journals of partial downloads that no copy will resume. Runs until cancelled."""
         while True:
             await asyncio.sleep(_SWEEP_S)
             await self._copying.journals.sweep(self._is_wanted)
@@ -204,7 +213,8 @@ class Copier:
             with suppress(CopyNotNeeded, LeaseLost, _NextSource):
                 async with self._ingest.arrival() as arrival:
                     step = BeginCopy(arrival.ticket, copy.uuid, copy.store, copy.is_prefetched)
-                    # No client asks again, and after a start the registry is not connected at once.
+                    # A client's request is not repeated, so it waits for the registry, which is not connected right
+                    # after a start.
                     grant = await (self._despite_outage(arrival.begin, step) if copy.request else arrival.begin(step))
                     return await self._attempt(copy, arrival, cast("Image", grant.image))
             await asyncio.sleep(backoff.next_s())
@@ -217,7 +227,10 @@ class Copier:
             await self._despite_outage(arrival.finish, step)
 
     async def put_back(self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool) -> None:
-        """Write lost data whole and under their key again, which needs no registry. Raises GatewayError."""
+        """Restore a lost copy from another source, as a whole object under its old key. Raises GatewayError.
+
+        The location doesn't change, so this works without the registry.
+        """
         own = self._own
         copy = _Copy(image["uuid"], lost["store"], caches=caches)
         verified = Expected(copy.uuid, lost["size"], lost["sha512"], None, ()).verified
@@ -233,8 +246,8 @@ class Copier:
 
         while True:
             with suppress(_NextSource):
-                # A write that fails would take the damaged object along, which may be all that is left. So the data
-                # are read first, into the journal.
+                # A failed write would also destroy the corrupt object, which may be all that is left. So the data are
+                # first read into the journal.
                 async with (
                     self._written(copy, image, read) if is_damaged else nullcontext(),
                     self._written(copy, image, write),
@@ -242,7 +255,10 @@ class Copier:
                     return
 
     async def order(self, target: Target, key: str, uuid: str) -> StoredLocation | None:
-        """Have another zone fetch an image from this one; None if it must be uploaded. Raises DataUnavailable."""
+        """Request that the zone of `target` fetch the image from this zone, and return the new location.
+
+        Returns None if the caller must write the data to `target` itself. Raises DataUnavailable.
+        """
         zone, store = target
         if zone == self._own.zone or not self._reader.in_this_zone(self._image(uuid)):
             return None
@@ -250,7 +266,10 @@ class Copier:
         return None if stored is None else location(zone, stored)
 
     async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write) -> StoredLocation:
-        """Fetch an image for a zone that has its data, for a `write` into this store. Raises GatewayError."""
+        """Fetch an image at the request of `zone`, which has its data, and store it with `write`.
+
+        Returns the new location. Raises GatewayError.
+        """
         for _ in range(_FEED_LOOKS):
             with suppress(NotFound, DataUnavailable, ValueError):
                 image = self._image(uuid)
@@ -266,8 +285,12 @@ class Copier:
     async def _written(
         self, copy: _Copy, image: Image, write: Write, assemble: Assemble | None = None
     ) -> AsyncIterator[tuple[StoredLocation, int | None]]:
-        """The verified data from the nearest source, and the bytes that crossed the link; None if the source was in
-        this zone. The journal stays until the block has succeeded. Raises _NextSource if another attempt may help."""
+        """Store the image's data from the nearest source with `write` or `assemble`, and verify them.
+
+        Yields the new location and the number of bytes received from other zones, which is None if the source was in
+        this zone. The journal of received data is kept until the block has succeeded. Raises _NextSource if another
+        attempt may help.
+        """
         link = self._copying.link
         expected = _expected(image)
         sources = dict.fromkeys((*expected.copies, *copy.caches))
@@ -275,7 +298,7 @@ class Copier:
         if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
             try:
                 placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
-            except (DataUnavailable, NotFound) as error:  # damaged, or evicted from the cache
+            except (DataUnavailable, NotFound) as error:  # corrupt, or evicted from the cache
                 copy.skips_own = True
                 raise _NextSource(error.message) if far else error from None
             yield placed, None
@@ -313,8 +336,12 @@ class Copier:
         await journal.discard()
 
     async def _listed(self, copy: _Copy, image: Image, far: list[Copy], pull: Pull) -> Listed | None:
-        """The image by its lists, if it need not be read: it is a backup, it replaces no lost copy, and the
-        zone that has computed its sha512 says which chunks it has."""
+        """Return the image's chunk listing if the copy can be assembled from chunks without hashing all data, else
+        None.
+
+        That requires a server's backup that goes into a deduplicating store and replaces no lost copy. The listing must
+        come from the image's home zone, which computed its SHA-512 hash.
+        """
         own = self._own
         link = self._copying.link
         sha512 = _expected(image).sha512
@@ -351,7 +378,7 @@ class Copier:
         return placed
 
     async def _despite_outage(self, ask: Callable[[Step[Result]], Awaitable[Result]], step: Step[Result]) -> Result:
-        """Wait for the registry as long as for the zone that has the data."""
+        """Send `step` to the leader, and retry for up to `fetch_outage_max_s` while the registry is unreachable."""
         limits = self._limits
         clock = asyncio.get_running_loop().time
         backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)

@@ -1,5 +1,8 @@
-"""Doubts: what this zone knows against its copies, beside lost locations. The leader keeps them up to date in the
-registry, whose report by server would otherwise call those copies safe. They go with the times of the scrub."""
+"""Sends the registry this zone's health report: reasons, other than lost locations, why its copies may be unusable.
+
+Without it, the registry's report on each server's backups would call those copies safe. The health report also carries
+the times at which the scrub verified the data.
+"""
 
 import asyncio
 import logging
@@ -17,7 +20,7 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-# What the registry takes.
+# The registry's limits for a health report.
 OWNERS_MAX = 1000
 KEPT_MAX = 256
 _CHARS_MAX = 255
@@ -32,8 +35,12 @@ class _Report(NamedTuple):
 
 
 class Doubts:
-    """Sends nothing before its sources have looked, so those of an earlier leader or process stay until then.
-    `has_compared(epoch)`: whether the zone has compared its copies with the registry of that epoch."""
+    """The leader's background task that keeps the zone's health report up to date in the registry.
+
+    It sends nothing until the spot checks and the check of the owners have results, so the report of an earlier leader
+    or process stays until then. `has_compared(epoch)` returns whether the zone has compared its copies with the
+    registry of that epoch.
+    """
 
     def __init__(
         self,
@@ -62,7 +69,7 @@ class Doubts:
         self._link_changes += 1
 
     async def run(self) -> None:
-        """Never returns."""
+        """Send the health report whenever it changes or the registry may have been restored. Runs until cancelled."""
         sent: tuple[_Report, int, int] | None = None
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -70,7 +77,7 @@ class Doubts:
                 continue
             if (report := self._report()) is None or (due := (report, self._epoch, self._link_changes)) == sent:
                 continue
-            # A restored registry doubts all copies of this zone, and a report without a problem would end that.
+            # A restored registry distrusts all copies of this zone, and a report without a problem would end that.
             is_first = sent is None or sent[1:] != due[1:]
             if is_first and self._epoch != 1 and not (report.problem or self._has_compared(self._epoch)):
                 continue

@@ -1,5 +1,7 @@
-"""The findings of `zonegw server backup`. The zone keeps the last one of each server, and its leader passes them on to
-the registry's report by server."""
+"""Stores the findings of `zonegw server backup`: the outcome of the latest backup attempt for each server.
+
+The zone's leader forwards them to the registry, which shows them in its report on the servers' backups.
+"""
 
 import asyncio
 import logging
@@ -35,11 +37,14 @@ _SENT_RUN = b"findings.sent_run"
 
 RunEvent = Literal["began", "ended"]
 ServerId = Annotated[str, Meta(pattern=r"\A[ -~]+\Z", max_length=CHARS_MAX)]
-"""ASCII, so that it fits into a key."""
+"""A server's ID. It is limited to printable ASCII, so that it fits into a database key."""
 
 
 class Row(msgspec.Struct, forbid_unknown_fields=True):
-    """A `Finding` that the registry accepts. `selection` is the command's own note, which stays in the zone."""
+    """The stored outcome of one server's backup attempt, constrained to the values that the registry accepts.
+
+    `selection` is a note that the backup command keeps for itself. It is not sent to the registry.
+    """
 
     server: ServerId
     project: Annotated[str, Meta(pattern=r"\A[^\x00]*\Z", max_length=CHARS_MAX)]
@@ -60,7 +65,7 @@ def _servers(txn: Txn, prefix: bytes, after: bytes = b"") -> list[bytes]:
 
 
 def _row(txn: Txn, server: bytes) -> Row | None:
-    """A corrupt row is treated as missing: the next run replaces it."""
+    """Return the server's stored finding, or None if it is missing or corrupt. The next backup run replaces it."""
     try:
         return msgspec.msgpack.decode(txn.get("meta", _ROWS + server) or b"", type=Row)
     except (msgspec.DecodeError, UnicodeError):
@@ -68,7 +73,10 @@ def _row(txn: Txn, server: bytes) -> Row | None:
 
 
 class Findings:
-    """Stores findings and sends each once per epoch, so that a restart doesn't undo `raftreg server forget`."""
+    """Stores the outcome of each server's latest backup attempt, and sends it to the registry.
+
+    Each finding is sent once per registry epoch, so that a restart doesn't undo `raftreg server forget`.
+    """
 
     def __init__(self, db: Database, link: Uplink) -> None:
         self._db = db
@@ -90,7 +98,9 @@ class Findings:
         return rows, servers[-1].decode() if len(servers) == FINDINGS_MAX else None
 
     async def record(self, rows: list[Row], run: RunEvent | None) -> None:
-        """Store all durably, or none. Raises StorageFull."""
+        """Store the findings durably in one transaction, and note that a backup run began or ended. Raises
+        StorageFull.
+        """
         with self._store.transaction(grows=True) as txn:
             count = txn.row("meta", _COUNT) or 0
             for row in rows:
@@ -101,14 +111,14 @@ class Findings:
             if count > SERVERS_MAX:
                 raise StorageFull(f"a zone keeps findings of at most {SERVERS_MAX} servers; back up fewer projects")
             txn.put_row("meta", _COUNT, count)
-            # The first beginning counts, so that runs which never end raise the alert too.
+            # The start of the very first run is recorded too, so that the alert also fires if no run ever ends.
             if run == "ended" or (run == "began" and txn.get("meta", _RUN) is None):
                 txn.put_row("meta", _RUN, self._db.now_us())
             txn.after_commit(self._wake.set)
         await self._store.durable()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Send new findings to the registry, and prune expired ones daily. Runs until cancelled."""
         prune_at = self._db.clock()
         while True:
             await self._wake.wait()
@@ -126,7 +136,7 @@ class Findings:
                 await asyncio.sleep(self._store.limits.retry_delay_max_s)
 
     async def _review(self, epoch: int) -> None:
-        """Mark all rows as unsent if the epoch is new; else prune those of servers that are long gone."""
+        """Mark all findings as unsent if the registry's epoch is new; otherwise prune those of long-deleted servers."""
         is_new = self._store.read().row("meta", _EPOCH) != epoch
         after = b""
         while servers := _servers(self._store.read(), _ROWS, after):
@@ -149,7 +159,7 @@ class Findings:
         return row is None or (row.result in ("deleted", "unknown") and row.time < self._db.now_us() - _PRUNED_AFTER_US)
 
     async def _send(self) -> None:
-        """Send one batch. The time of the run goes with the last one."""
+        """Send one batch of unsent findings to the registry. The last batch also carries the time of the backup run."""
         read = self._store.committed()
         rows = {server: _row(read, server) for server in _servers(read, _UNSENT)}
         run_us = read.row("meta", _RUN)

@@ -1,4 +1,4 @@
-"""Holdings: which base images this zone can boot during a partition, for its status and for the registry's view."""
+"""Reports which public images this zone can boot during a partition, in its status and to the registry."""
 
 import asyncio
 import logging
@@ -21,7 +21,7 @@ _LOOK_S = 1.0
 
 
 class HeldImages:
-    """Reads the last scan of the `prefetch`. One background task, `run`."""
+    """Reports which public images have their data in this zone, according to the latest prefetch scan."""
 
     def __init__(self, db: Database, prefetch: Prefetch, predecessors: Predecessors, link: Uplink) -> None:
         self._db = db
@@ -48,19 +48,24 @@ class HeldImages:
         return [(build, *lack) for build in self._base_images() if build.lack and (lack := self._prefetch.lack(build))]
 
     def _rollouts(self) -> list[Rollout]:
-        """Return the rollouts that have not ended; first those that need their predecessor or have a successor."""
+        """Return the rollouts of new builds whose data have not arrived in this zone.
+
+        Rollouts that still need the previous build come first, and then those whose new build is known.
+        """
         rollouts = self._predecessors.rollouts(self._db.store.committed())
         unfinished = (rollout for rollout in rollouts if not rollout.has_arrived)
         return sorted(unfinished, key=lambda rollout: (not rollout.needs_predecessor, not rollout.decision.successor))
 
     def _replaced(self) -> dict[str, str]:
-        """The UUIDs of the predecessors that stand in during a partition, by successor."""
+        """Map the UUID of each new build to the UUID of the previous build that stands in for it during a partition."""
         return {
             uuid: rollout.predecessor.row["uuid"] for rollout in self._rollouts() for uuid in rollout.decision.replaces
         }
 
     def document(self) -> dict[str, int]:
-        """For the status, which needs no token and so names no image."""
+        """Return the counts of held and missing public images for the status, which needs no token and so names no
+        image.
+        """
         return {
             "public_images_held": sum(build.lack is None for build in self._base_images()),
             "public_images_lacking": sum(why != "superseded" for _, why, _ in self._lacking()),
@@ -74,7 +79,7 @@ class HeldImages:
         return f"no space for {len(errors)} of them: {errors[0]}. Add space, or hide or delete old builds"
 
     def details(self) -> dict[str, Any]:
-        """For operators."""
+        """Return the operators' report on public images: missing data, duplicate names, stand-ins and withdrawals."""
         replaced = self._replaced()
         names = Counter(build.name for build in self._base_images() if build.name)
         lacking = [
@@ -96,14 +101,19 @@ class HeldImages:
         }
 
     def _decisions(self) -> list[dict[str, Any]]:
-        """Describe each predecessor once. A deleted build has also lost its dated name, which no client waits for."""
+        """Describe, for the previous build of each unfinished rollout, whether it stands in for the new build and why.
+
+        Each build appears once, although a deleted build has also lost its dated name, which no client waits for.
+        """
         by_uuid: dict[str, Rollout] = {}
         for rollout in self._rollouts():
             by_uuid.setdefault(rollout.predecessor.row["uuid"], rollout)
         return list(map(_described, by_uuid.values()))
 
     def _withdrawn(self) -> list[dict[str, Any]]:
-        """Describe the withdrawn images that clients could otherwise get."""
+        """Return UUID and name of the images that an operator has withdrawn here, and that clients could otherwise
+        get.
+        """
         read = self._db.store.committed()
         images = (
             self._db.catalogue.get(read, uuid) or former_names.retained(read, uuid) for uuid in withdrawals.uuids(read)
@@ -130,7 +140,7 @@ class HeldImages:
         return holdings
 
     async def run(self) -> None:
-        """Keep the registry's report up to date; never returns."""
+        """Report to the registry which public images this zone holds, whenever that changes. Runs until cancelled."""
         sent: object = None
         db = self._db
         link = self._link

@@ -1,6 +1,7 @@
-"""The bound of what a project's deleted images may take in this zone under replication rules.
+"""Limits the space that the retained copies of a project's deleted images may take in this zone.
 
-Nothing may shorten their delay, so nothing is evicted: a project at its bound gets no further copy meanwhile.
+Their retention period must never be shortened, so nothing is evicted. Instead, a project at its limit gets no further
+replicated copies until retained copies are removed.
 """
 
 import time
@@ -16,22 +17,22 @@ from zonegw.records import Image
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.sync.uplink import Uplink
 
-# For a project without a quota, in a store that doesn't tell its size.
+# The limit for a project without a quota, in a store that doesn't report its size.
 BYTES_MAX = 100 << 40
-# Each has a row in the zone's database.
+# The number of retained images per project. Each has a row in the zone's database.
 IMAGES_MAX = 1_000_000
-# A project may take four fifths of the room that others have left.
+# A project may take 80 % of the space that other data leave, which is four times the space that then stays free.
 _TIMES_THE_ROOM = 4
-# How long quotas are remembered, and projects that were refused. The replicator tries again within a minute.
+# How long quotas are cached, and how long a refused project is reported. The replicator retries within a minute.
 _QUOTAS_S = 60
 _REFUSED_S = 150
 _NAMED_MAX = 5
-# Last copies of one disk. Those of incomplete recovery points add up, so more are no longer exempt from the bound.
+# Up to this many last copies of one disk are exempt from the limit. Incomplete recovery points can pile up more.
 _EXEMPT_MAX = 3
 
 
 class KeptBounds:
-    """Decides at the leader whether a rule's copy is made now."""
+    """Decides, at the zone's leader, whether a project's retained copies leave space for another replicated copy."""
 
     def __init__(self, db: Database, blobs: Blobs, quotas: Quotas, registry: Uplink) -> None:
         self._db = db
@@ -55,7 +56,10 @@ class KeptBounds:
         )
 
     async def admits(self, image: Image, store: str | None) -> bool:
-        """Raises RegistryAway."""
+        """Return whether the image may be replicated into `store` now, given its project's retained copies.
+
+        A refusal is recorded for `problem`. Raises RegistryAway.
+        """
         project = image["owner"]
         kept = kept_by(self._db.store.read(), image["owner"])
         if (why := await self._exceeded(image, store, kept) if kept.images else None) is None:
@@ -67,7 +71,7 @@ class KeptBounds:
     async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
         size = image["size"] or 0
         taken = kept.stored_bytes
-        # Or last copies would keep their own successors out.
+        # Last copies are exempt, or they would block the newer backups that release them.
         last = self._blobs.last_copies.copies.get(recovery_points.series(image), [])
         are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
         if are_few and size <= 2 * max(copy.size for copy in last):
@@ -86,7 +90,10 @@ class KeptBounds:
         return None
 
     async def _most_bytes(self, image: Image) -> int:
-        """A project may replace all that its quota allows once a day."""
+        """Return how many bytes the retained copies of the image's project may take.
+
+        Unless `kept_max_bytes` is set, the limit lets the project replace its whole quota of images once a day.
+        """
         project = image["owner"]
         config = self._db.config
         if config.deletion.kept_max_bytes or project is None:

@@ -57,50 +57,63 @@ class DataLifecycle:
     # This zone's own writes.
 
     def delete_acknowledged(self, txn: Txn, uuid: str) -> None:
-        """The image is deleted here, and the registry may still refuse that: only data that are not the image's own yet
-        are discarded."""
+        """Discard the staged data and cancel the import of an image whose deletion this zone has acknowledged.
+
+        The image's stored data stay, because the registry may still refuse the deletion.
+        """
         self._activity.image_deleted(txn, uuid)
 
     def own_delete_done(self, txn: Txn, image: Image) -> None:
-        """A delete by this zone is final. Data that the zone put into others are removed there too, unless a
-        rule protects them."""
+        """Release the data of an image whose deletion by this zone is now final.
+
+        Data that this zone uploaded to other zones are removed there too, unless a replication rule protects them.
+        """
         self._predecessors.image_deleted(txn, image, has_tombstone=False)
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image))
         far = (
             at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
         )
-        by_rule = replicas.of(image)  # these fetch their copies
+        by_rule = replicas.of(image)  # these zones fetch their copies themselves
         self._garbage.discard(
             txn, (at for at in far if "placed_by" in at or not (at["zone"] in by_rule or "prefetched" in at))
         )
 
     def prefetched_changed(self, txn: Txn, image: Image, location: Location | None) -> None:
-        """The image has this prefetched copy here from now on, or none."""
+        """Record `location` as the image's prefetched copy in this zone, or remove that copy if `location` is None."""
         ground = "the copy was replaced" if location else "it was removed from its image"
         prefetched_copies.replace(txn, self._catalogue, self._garbage, image, location, ground)
         txn.after_commit(self.prefetch.scan)
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:
-        """A write to the registry names these data from now on."""
+        """Record that a queued write refers to the data with these keys, so the registry may know of them from now
+        on.
+        """
         txn.after_commit(partial(self._garbage.note_named, keys))
         self.reclaim.note_named(txn, keys)
 
     def withdrawn(self, txn: Txn, image: Image) -> None:
-        """The image is gone, and the registry never heard of it. It may know of data that another image had before."""
+        """Release the data of an image that was deleted before any of its writes was sent to the registry.
+
+        The registry may still know of data that belonged to another image before.
+        """
         keys = [location["key"] for location in image["locations"]]
         self._garbage.note_withdrawn([key for key in keys if not owners.had_another(txn, key)])
         self.own_delete_done(txn, image)
 
     def write_refused(self, txn: Txn, locations: list[Location]) -> None:
-        """The registry refused to add these new locations to an image, and the write is not kept."""
+        """Discard the data at new `locations`, after the registry refused the write that adds them and it was
+        dropped.
+        """
         for at in locations:
             own = prefetched.location(txn, owners.owner(txn, at["key"]) or "") if is_valid(at["key"]) else None
-            if own is None or own["key"] != at["key"]:  # else it was to become permanent, and stays as it is
+            if own is None or own["key"] != at["key"]:  # A prefetched copy that was to become permanent stays as it is.
                 self._garbage.discard(txn, [at])
 
     def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
-        """The registry lacks the image of a copy that this gateway has made. Returns whether the ledger accounts for
-        the data without that write: they are retained, or are gone."""
+        """Handle a new copy whose locations the registry refused because it doesn't have the image.
+
+        Returns whether the ledger accounts for the data without the refused write, because they are retained or gone.
+        """
         if any(at["zone"] != self._zone for at in locations):
             return False
         retained = {at["key"] for at in self._catalogue.retained(txn, uuid)}
@@ -114,7 +127,9 @@ class DataLifecycle:
     # Changes from the registry.
 
     def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
-        """The registry's image with the copies of this zone that it lacks."""
+        """Prepare an image from the registry for the catalogue: return it with this zone's unregistered copies
+        added.
+        """
         self._ask_about(txn, image)
         if self._deletes_keys:
             key_users.record(txn, image)
@@ -128,8 +143,11 @@ class DataLifecycle:
             txn.after_commit(self._unseen.ask)
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None:
-        """The changefeed has the image's tombstone. `by` is who deleted it, as the registry knows from certificates.
-        `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
+        """Release this zone's data of an image whose tombstone has arrived in the changefeed.
+
+        `by` is the actor that deleted the image, as the registry identified it by certificate. `has_namesake` means
+        that a different image with this UUID was created here, which the registry doesn't have.
+        """
         known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
         self._ask_about(txn, image)
         by_other_zone = by.get("zone") not in (None, self._zone)
@@ -153,7 +171,10 @@ class DataLifecycle:
         txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def import_undone(self, txn: Txn, image: Image) -> None:
-        """The image is gone without a tombstone. Borrowed data are Glance's alone again; others stay as orphans."""
+        """Update the ledger and the cache after an image's import from Glance was undone, which leaves no tombstone.
+
+        Data that were borrowed from Glance belong to Glance alone again. Other data stay as orphans.
+        """
         here = [location for location in image["locations"] if location["zone"] == self._zone]
         for location in here:
             if is_borrowed(location["key"]) and owners.owns(txn, image, location):
@@ -165,7 +186,10 @@ class DataLifecycle:
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        """The changefeed or a bootstrap has brought a version of the image."""
+        """Update the ledger and the replication backlog after a version of the image has entered the catalogue.
+
+        Both the changefeed and a full read of the catalogue call this.
+        """
         self.reclaim.image_arrived(txn, uuid)
         self._other_users.image_arrived(txn, uuid)
         self.replicator.image_arrived(txn, uuid)
@@ -176,18 +200,23 @@ class DataLifecycle:
                 txn.after_commit(partial(listener, image))
 
     def image_changed(self, txn: Txn, image: Image) -> None:
-        """The changefeed has a new version of the image."""
+        """Notify prefetch and the tracking of last copies that the changefeed has delivered a new version of the
+        image.
+        """
         txn.after_commit(partial(self.prefetch.image_changed, image))
         self._last_copies.backup_changed(txn, image)
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
-        """An image that still exists lost these locations."""
+        """Release this zone's stored and cached data of `locations`, which were removed from an image that still
+        exists.
+        """
         here = [at for at in locations if at["zone"] == self._zone and owners.owns(txn, image, at)]
         kept = {location["key"] for location in image["locations"]}
         for location in (lent := [at for at in here if borrowed(at["key"]) in kept]):  # exported in place
             owners.forget(txn, location["key"])
         here = [location for location in here if location not in lent]
-        # A database that doesn't know the replacement is an older copy. Its store may be too, and lack the new data.
+        # If the ledger doesn't know the replacement, the database was restored from an older copy. The data store may
+        # be older too, and lack the new data.
         others = [at for at in image["locations"] if at["zone"] == self._zone and is_valid(at["key"])]
         is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
         if not (is_older and replicas.is_protected(image, self._zone) and self._retain(txn, image, here)):
@@ -200,13 +229,15 @@ class DataLifecycle:
         return self._unregistered.add(txn, image | {"locations": locations}, image)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
-        """The image left the catalogue without a tombstone: a resync did not find it, or it belongs to a tenant that
-        this zone does not serve."""
+        """Record that the image left the catalogue without a tombstone, so that its data stay accounted for.
+
+        Either a resync did not find the image, or it belongs to a tenant that this zone does not serve.
+        """
         self._unseen.image_missing(txn, image, in_new_epoch=in_new_epoch)
         txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def resynced(self, *, in_new_epoch: bool) -> None:
-        """The catalogue was read anew from the registry."""
+        """Schedule new checks of this zone's data after the whole catalogue was read again from the registry."""
         self._own.misses += in_new_epoch  # a restored registry names copies that were removed since
         self._unseen.ask()
         self._last_copies.resynced()

@@ -1,14 +1,14 @@
-"""Lost data: images whose data this zone lacks, after a disk was replaced or the scrub has found damage.
+"""Finds and repairs copies whose data this zone has lost, for example with a replaced disk or through corruption.
 
-The registry is told by the status of the location: `pending` while the data are missing. Such images are in the list of
-lost ones (`raftreg image lost`) unless another zone has a copy. The copier then brings the data back, from a
-copy or from another zone's cache.
+A loss is reported to the registry by setting the location's status to `pending`. Unless another zone has a copy, the
+image then appears in `raftreg image lost`. The copier restores the data from another copy or from another zone's cache.
 
-A store is *in doubt* if its file system is not mounted (`mounts`), if it is no longer configured, or if it has no files
-and none of its data, like a wrong container. Its data may well exist. So only those of replicated images count as
-missing there, and only once the doubt has lasted.
+*Remote* stores are those that are not directories, such as S3, Swift and Ceph. They are checked one image at a time,
+and slowly as long as they have the data.
 
-Stores without files are asked about one image after the other, slowly while they have the data.
+A store is *in doubt* if its file system is not mounted (`mounts`), if it is no longer configured, or if it is remote
+and has none of its data, as with a wrong container. Its data may well exist. So only the data of replicated images
+count as missing there, and only after a grace period.
 """
 
 import asyncio
@@ -46,13 +46,17 @@ logger = logging.getLogger(__name__)
 FILES, REMOTE = "files", "remote"  # kinds of stores
 Copy = tuple[str, Location]
 """An image's UUID and a location of its data in this zone."""
-# The first images take a second or two. Millions would occupy the event loop for minutes, so they get a part of it.
+# The first images are checked at full speed, in a second or two. Millions would occupy the event loop for minutes, so
+# the others get only a fraction of its time.
 _UNPACED_IMAGES = 100_000
 _BUSY_PART = 0.1
 
 
 class LostData:
-    """Two background tasks, `run` and `run_remote`."""
+    """Compares the catalogue with this zone's data stores, reports missing data to the registry, and restores them.
+
+    It has two background tasks: `run` for file system stores, and `run_remote` for the other stores.
+    """
 
     def __init__(
         self, images: Images, own: OwnStores, mounts: Mounts, copier: Copier, zones: Zones, feed: FeedState
@@ -67,21 +71,23 @@ class LostData:
         self._was_current = False
         self._checking = asyncio.Lock()  # two checks would repair the same file
         self._lost = {FILES: 0, REMOTE: 0}
-        self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
+        self._untold = {FILES: False, REMOTE: False}  # whether changes are still to be reported to the registry
         self._in_doubt: dict[str, dict[str, float]] = {FILES: {}, REMOTE: {}}  # since when, by store
         self._doubt_s = self._limits.lost_data_retry_s / 2  # a mount that is late by less than this changes nothing
         self._checked_at = {FILES: 0.0, REMOTE: 0.0}
         self._silent: set[str] = set()  # stores whose file system hung or failed during the last check
-        self._was_cut_short = False  # whether a store without files did not answer in the last check
+        self._was_cut_short = False  # whether a remote store did not respond during the last check
 
     @property
     def count(self) -> int:
-        """How many images lack data here, as of the last checks."""
+        """The number of copies whose data are missing in this zone, as of the last checks."""
         return sum(self._lost.values())
 
     @property
     def problem(self) -> str | None:
-        """Names a store whose file system hangs, or that is in doubt."""
+        """A status message about a data store that hangs, is unmounted, is no longer configured or seems empty, if
+        any.
+        """
         hangs = (store.disk.problem for store in self._own.files())
         removed = (
             f"data store {name} has data of images, but is not in zonegw.toml: put it back"
@@ -94,8 +100,10 @@ class LostData:
     # Background.
 
     async def run(self) -> None:
-        """Compare catalogue and files at start and every `lost_data_check_s`, sooner while data are missing; never
-        returns."""
+        """Check the file system stores for lost data at start and every `lost_data_check_s`, until cancelled.
+
+        Checks are more frequent while data are missing.
+        """
         limits = self._limits
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_data_check_s)
         while True:
@@ -109,14 +117,20 @@ class LostData:
             await self._pause(FILES, limits.lost_data_check_s if is_over else backoff.next_s(), has_news)
 
     def _has_news(self, rechecks: int, unmounted: str | None) -> bool:
-        """The first contact with the registry is news too. That may know data as missing that are here: another
-        process had this gateway's name, or a wrong directory."""
+        """Return whether the files must be checked early: on request, after a change of mounts, or once the feed is
+        current.
+
+        The last case applies once after the start. The registry may list data as missing that are here, because another
+        process used this gateway's name or a wrong directory.
+        """
         is_first_contact = self._feed.is_current and not self._was_current
         return is_first_contact or (rechecks, unmounted) != (self._own.rechecks, self._mounts.unmounted)
 
     async def run_remote(self) -> None:
-        """Ask the stores without files at start and every `lost_remote_check_s`, sooner while data are missing; never
-        returns."""
+        """Check the S3, Swift and Ceph stores for lost data at start and every `lost_remote_check_s`, until cancelled.
+
+        Checks are more frequent while data are missing.
+        """
         limits = self._limits
         store = self._images.store
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_remote_check_s)
@@ -138,7 +152,9 @@ class LostData:
             await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _pause(self, kind: str, seconds: float, has_news: Callable[[], bool]) -> None:
-        """Wait, but only until there is news, or a doubt has lasted."""
+        """Wait up to `seconds` for the next check. Return early if `has_news()`, or when a suspect store's grace period
+        ends.
+        """
         clock = asyncio.get_running_loop().time
         ends = (since + self._doubt_s for since in self._in_doubt[kind].values())
         end = min([clock() + seconds, *(end for end in ends if end > self._checked_at[kind])])
@@ -150,7 +166,7 @@ class LostData:
                 return
 
     async def check(self) -> None:
-        """Compare catalogue and files."""
+        """Compare the catalogue with the file system stores, then report and repair missing or corrupt copies."""
         async with self._checking:
             self._silent = await self._mounts.identify()
             if len(self._zones.endpoints(self._own.zone)) > 1:
@@ -159,18 +175,18 @@ class LostData:
             await self._settle(FILES, lost + self._withheld(), found)
 
     def _withheld(self) -> list[Copy]:
-        """Damaged objects that are still in their stores."""
+        """Return the copies that are marked corrupt but are still in their stores."""
         read = self._images.store.read()
         images = {key: owners.owner(read, key) for key in owners.damaged(read)}
         found = ((key, self._images.catalogue.registered(read, uuid)) for key, uuid in images.items() if uuid)
         return [(image["uuid"], at) for key, image in found if image for at in image["locations"] if at["key"] == key]
 
     async def check_remote(self) -> None:
-        """Compare catalogue and stores without files."""
+        """Compare the catalogue with the S3, Swift and Ceph stores, then report and repair missing copies."""
         await self._settle(REMOTE, *await self._ask())
 
     async def _settle(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
-        """Tell the registry of lost data and of those that are back, and fetch the lost ones from elsewhere."""
+        """Report the `lost` copies and those `found` again to the registry, and try to restore the lost ones."""
         before = self._lost[kind]
         self._lost[kind] = len(lost)
         if lost and len(lost) != before:
@@ -185,7 +201,10 @@ class LostData:
                     self._lost[kind] -= 1
 
     def _is_owed(self, uuid: str, lost: Location) -> bool:
-        """Whether the replicator makes the copy. It brings an original only into the store that has lost it."""
+        """Return whether the replicator will restore this lost copy, so that no repair is needed here.
+
+        The replicator restores an image's original only into the store that lost it, which must still be configured.
+        """
         image = self._images.catalogue.registered(self._images.store.read(), uuid)
         own = self._own
         if image is None or not replicas.owed(image, own.zone):
@@ -193,7 +212,10 @@ class LostData:
         return own.zone in replicas.of(image) or own.has(lost["store"])
 
     def _counted(self, kind: str, lost: list[Copy], in_doubt: set[str]) -> list[Copy]:
-        """Note which stores are in doubt now; returns the copies that count as missing."""
+        """Record which stores are suspect as a whole (`in_doubt`), and return the `lost` copies that count as missing.
+
+        In a suspect store only copies of replicated images count, and only after a grace period.
+        """
         now = self._checked_at[kind] = asyncio.get_running_loop().time()
         since = self._in_doubt[kind] = {name: self._in_doubt[kind].get(name, now) for name in sorted(in_doubt)}
         return [
@@ -203,7 +225,9 @@ class LostData:
         ]
 
     def _is_spare(self, uuid: str) -> bool:
-        """Whether this zone's data are a rule's copy, or a replicated original that another zone can bring back."""
+        """Return whether this zone's data of the image are a replica, or a replicated original with a copy in another
+        zone.
+        """
         image = self._images.catalogue.registered(self._images.store.read(), uuid)
         zone = self._own.zone
         if image is None or not (zones := replicas.of(image)):
@@ -211,7 +235,9 @@ class LostData:
         return zone in zones or any(at["zone"] != zone and at["status"] == "active" for at in image["locations"])
 
     async def _oldest_first(self, lost: list[Copy]) -> AsyncIterator[Copy]:
-        """So each backup builds on the chunks of the one before."""
+        """Yield the lost copies, oldest image first, so that each restored backup reuses the chunks of the previous
+        one.
+        """
         created: dict[str, int] = {}
         for uuid, _ in lost:
             with skipped(f"image {uuid}"):
@@ -222,7 +248,7 @@ class LostData:
             yield copy
 
     async def _compare(self) -> tuple[list[Copy], list[Copy]]:
-        """Copies that are missing, and those that are here but count as missing."""
+        """Scan the file system stores, and return the missing copies and the copies that are marked lost but exist."""
         own = self._own
         remote = {store.name for store in self._own.remote()}
         lost: list[Copy] = []
@@ -262,7 +288,10 @@ class LostData:
         return self._counted(FILES, lost, in_doubt), found
 
     async def _ask(self) -> tuple[list[Copy], list[Copy]]:
-        """The same for stores without files. One that doesn't answer is left out until the next check."""
+        """Scan the S3, Swift and Ceph stores, and return the missing copies and those that are marked lost but exist.
+
+        A store that doesn't respond is skipped until the next check.
+        """
         stores = {store.name: store for store in self._own.remote()}
         lost: list[Copy] = []
         found: list[Copy] = []
@@ -281,13 +310,16 @@ class LostData:
         empty = {location["store"] for _, location in lost} & stores.keys() - used
         for name in empty:
             logger.error("%s", _seems_empty(name))
-        # Ask again: a store may have been wrong for a moment, or the image was deleted meanwhile.
+        # Check again: a store may have been wrong for a moment, or the image was deleted meanwhile.
         lost = [copy for copy in self._counted(REMOTE, lost, empty) if await self._is_there(stores, copy[1]) is False]
         self._was_cut_short = len(stores) < len(self._own.remote())
         return lost, found
 
     async def _is_there(self, stores: dict[str, DataStore], location: Location) -> bool | None:
-        """Whether a store has the data, with their size; None if it can't say."""
+        """Return whether the location's store has the data with the right size, or None if the store can't be queried.
+
+        A store that fails is removed from `stores`.
+        """
         name = location["store"]
         if name not in stores:
             return None
@@ -302,8 +334,12 @@ class LostData:
         return found is not None and location["size"] in (None, found.size)
 
     def _copies(self, after: bytes | None, chosen: Callable[[str], bool]) -> list[tuple[bytes, str, list[Location]]]:
-        """Of the next images, the last one and those with data in this zone: key, UUID, locations in `chosen` stores.
-        In a large cloud most images are elsewhere, so rows are read in their order and searched without decoding."""
+        """Read the next batch of images, and return (row key, UUID, locations in `chosen` stores) for those with data
+        here.
+
+        The batch's last image is always included, so that the caller can continue after it. In a large cloud most
+        images are elsewhere, so rows are read in key order and filtered before they are decoded.
+        """
         read = self._images.store.read()
         catalogue = self._images.catalogue
         start = b"" if after is None else after + b"\x00"
@@ -332,8 +368,10 @@ class LostData:
     # Registry.
 
     async def _tell(self, copies: list[Copy], status: Literal["active", "pending"]) -> bool:
-        """Set the status of locations in the registry. False: it refused some, or can't answer now, so the next check
-        must come soon."""
+        """Set the status of these locations in the registry, and return whether that succeeded for all of them.
+
+        After a refusal, or while the registry is unreachable, the next check must come soon.
+        """
         is_told = self._images.is_connected or all("prefetched" in at for _, at in copies)
         if not is_told:
             copies = [copy for copy in copies if "prefetched" in copy[1]]
@@ -366,7 +404,7 @@ class LostData:
     # Repair.
 
     async def _fetch(self, uuid: str, location: Location) -> bool:
-        """Fetch lost data from a copy, or from the cache of any zone; returns whether they are here again."""
+        """Fetch lost data from another copy or from any zone's cache, and return whether the loss is resolved."""
         read = self._images.store.read()
         key = location["key"]
         image = self._images.catalogue.get(read, uuid)
@@ -382,8 +420,11 @@ class LostData:
             return False
 
     async def _repair(self, image: Image, lost: StoredLocation) -> bool:
-        """The data keep their key, except in a deduplicating store. That gets a new copy, of only the chunks that it
-        lacks, and so must wait until the registry can exchange the locations: whole images might not fit."""
+        """Restore one lost copy, and return whether its data are available again.
+
+        The data normally keep their key. A deduplicating store instead gets a new copy of only the chunks that it
+        lacks, because whole images might not fit. That must wait until the registry can exchange the locations.
+        """
         images = self._images
         own = self._own
         uuid = image["uuid"]
@@ -395,7 +436,7 @@ class LostData:
         if own.is_absent(store):
             return False
         is_damaged = owners.is_damaged(images.store.read(), key)
-        if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else they are back since
+        if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else the data have reappeared
             having = {at["zone"] for at in image["locations"] if at["status"] == "active"}
             caches = [Source(zone, key) for zone in self._zones.with_endpoints() if zone not in having]
             if own.deduplicates(store) and sha512_of(image):

@@ -1,7 +1,7 @@
-"""Orders: another zone wants a copy of an image in a store here, and lets this zone fetch the bytes.
+"""Serves orders: requests of another zone that this zone fetch an image into one of its data stores.
 
-So the copy resumes, and takes only the chunks that this zone lacks. In all else an order is a remote upload: the other
-zone chooses the key, and registers or withdraws the data.
+Unlike an upload, a fetch can resume, and transfers only the chunks that this zone lacks. In all other respects an order
+is a remote upload: the other zone chooses the key, and registers or withdraws the data.
 """
 
 import asyncio
@@ -23,7 +23,11 @@ class Orders:
     uploads: RemoteUploads
 
     async def carry_out(self, zone: str, uuid: str, key: str, store: str | None) -> AsyncGenerator[bytes]:
-        """The answer: spaces while the work lasts, then that of an upload. Closing it ends the work."""
+        """Fetch the image that `zone` wants stored here, and yield the body of the response.
+
+        The body has keep-alive spaces while the copy runs, and then the new location as JSON. Closing the generator
+        cancels the copy.
+        """
         accept = partial(self.uploads.accept, zone, uuid, key, store=store)
         work = asyncio.create_task(self.copier.fetch_for(zone, uuid, store, accept))
         try:

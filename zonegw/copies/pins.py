@@ -1,4 +1,4 @@
-"""Pins: keeps this gateway's cache in step with the catalogue, and never drops the last bytes of a pinned image."""
+"""Keeps this gateway's data cache consistent with the catalogue, without dropping the only data of a pinned image."""
 
 import asyncio
 import logging
@@ -20,12 +20,12 @@ from zonegw.stores.disk import File
 
 logger = logging.getLogger(__name__)
 
-# Cached data stay so long beside their new copy: a download that has just begun knows only the cache.
+# Cached data stay this long after they were copied into a store: a download that has just begun knows only the cache.
 _OVERLAP_S = 5.0
 
 
 class Pins:
-    """A part of `Prefetch`."""
+    """Maintains the pinned and cached images in this gateway's data cache, on behalf of `Prefetch`."""
 
     def __init__(self, db: Database, blobs: Blobs) -> None:
         self._store = db.store
@@ -38,7 +38,11 @@ class Pins:
         self._stored_at: dict[str, float | None] = {}
 
     def is_due(self, image: Image) -> bool:
-        """Whether an operator waits for the data, or pinned ones are to be fetched or rescued."""
+        """Return whether prefetch has work for this image's cache entry.
+
+        It has if an operator requested the data, if pinned data are missing, or if cached data have lost their
+        location.
+        """
         known = self._cached.get(image["uuid"])
         zones = [at["zone"] for at in image["locations"]]
         if known is None or known.asked or self._is_orphaned(known):
@@ -47,12 +51,15 @@ class Pins:
         return is_far and known.pinned is not None and not self._cache.has(image["locations"])
 
     def _is_orphaned(self, known: CachedImage) -> bool:
-        """Whether the cached data have lost their location."""
+        """Return whether the data are cached under a key that is no longer a location of their image."""
         return known.key is not None and not self._cached.has_data(known.uuid, known.key)
 
     def settle(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
-        """Drop the data of deleted images, and the policy's pins that it no longer wants. Returns the images that are
-        due. An image that is only missing may return with a resync."""
+        """Reconcile the cache with the catalogue, and return the UUIDs of the images that are to be fetched or rescued.
+
+        This drops the data of deleted images, and the pins that the prefetch policy no longer wants. The data of an
+        image that is merely missing stay, because a resync may restore it.
+        """
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
         for known in self._cached.all():
@@ -80,14 +87,17 @@ class Pins:
             elif keys:
                 self._cache.rename(known.key, keys[0])
             else:
-                return  # for `rescue`
+                return  # `rescue` will copy the data into a store
         if isinstance(target, Target) and target.is_store:
             self._hand_over(known, is_stored=is_stored)
         elif known.pinned == POLICY and not (isinstance(target, Target) and target.place is Place.PIN):
             self._cache.unpin(known.uuid)
 
     def _hand_over(self, known: CachedImage, *, is_stored: bool) -> None:
-        """Drop pinned data soon after they have become a copy. Data that came after the copy may be its repair."""
+        """Evict pinned data from the cache soon after they were copied into a data store.
+
+        Data that an operator pinned after the copy existed stay, because they may be meant to repair it.
+        """
         loop = asyncio.get_running_loop()
         uuid = known.uuid
         if known.pinned and not is_stored:
@@ -102,7 +112,10 @@ class Pins:
             loop.call_later(_OVERLAP_S + 0.1, self._cache.scan_due.set)
 
     async def rescue(self, copier: Copier, image: Image) -> bool:
-        """Make a copy of pinned data whose zone was retired. False: the image has none. Raises GatewayError."""
+        """Copy the image's pinned data into a store if they have lost their location, as when their zone was retired.
+
+        Returns whether the image had such data. Raises GatewayError.
+        """
         known = self._cached.get(image["uuid"])
         if not (known and known.key and self._is_orphaned(known) and (path := self._cache.path(known.key))):
             return False
@@ -113,7 +126,10 @@ class Pins:
         return True
 
     def make_room(self, size: int, superseded: list[str]) -> None:
-        """Unpin superseded builds, in their order, if a pin of `size` bytes fits then. A rollback pins them again."""
+        """Unpin `superseded` builds, in the given order, until a new pin of `size` bytes fits.
+
+        Nothing is unpinned if it wouldn't fit anyway. A build is pinned again if the publisher rolls back to it.
+        """
         pinned = [known for known in map(self._cached.get, superseded) if known and known.pinned == POLICY]
         pinned = [known for known in pinned if not self._is_orphaned(known)]
         lack = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes

@@ -36,20 +36,22 @@ logger = logging.getLogger(__name__)
 
 SCOPES = {"public": listing.PUBLIC, "community": listing.COMMUNITY}
 _RETRY_MAX_S = 60.0
-# Scans take at most this part of the time.
+# The largest fraction of the time that scans may take.
 _SCAN_SHARE = 0.05
 _PAUSE_MIN_S = 0.05
 
 
 class Seeded(Step[None]):
-    """The cache of some gateway has got the image's data from a file."""
+    """The step that notifies the leader that an operator has loaded an image's data from a file into a gateway's
+    cache.
+    """
 
     uuid: str
 
 
 @dataclass(slots=True)
 class _Attempt:
-    """`why` and `error` are those of the last failure."""
+    """The retry state of one image that is to be prefetched. `why` and `error` describe the last failure."""
 
     backoff: Backoff
     due_at: float = 0.0
@@ -58,7 +60,10 @@ class _Attempt:
 
 
 class Prefetch:
-    """`builds` are those of the last scan, by UUID and in the order of fetching; None before the first one."""
+    """Scans the catalogue for images that this zone should hold, and fetches their data in the background.
+
+    `builds` has the images of the last scan, by UUID and in fetch order. It is None before the first scan.
+    """
 
     def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
         self._config = db.config
@@ -78,7 +83,8 @@ class Prefetch:
         self._attempts: dict[str, _Attempt] = {}
         self._running: set[str] = set()
         self._seeded: set[str] = set()
-        # The UUIDs that give up their space, in that order; by successor, the size of its predecessor.
+        # The UUIDs of superseded builds in eviction order, and the size of each new build's predecessor by the new
+        # UUID.
         self._superseded: list[str] = []
         self._replaced: dict[str, int] = {}
         self.builds: dict[str, Build] | None = None
@@ -87,19 +93,21 @@ class Prefetch:
 
     @property
     def failed(self) -> int:
-        """How many images could not be fetched."""
+        """The number of images whose last prefetch failed for a reason other than lack of space."""
         return sum(attempt.why in ("unreachable", "failed") for attempt in self._attempts.values())
 
     @property
     def refused(self) -> int:
-        """How many images have found no free space."""
+        """The number of images whose last prefetch failed for lack of free space."""
         return sum(attempt.why == "no_space" for attempt in self._attempts.values())
 
     def is_running(self, uuid: str) -> bool:
         return uuid in self._running
 
     def lack(self, build: Build) -> tuple[Why, str] | None:
-        """Why this zone lacks the data, with the last error."""
+        """Return the reason why this zone lacks the build's data and the last error message, or None if it has the
+        data.
+        """
         if build.lack is None:
             return None
         attempt = self._attempts.get(build.uuid)
@@ -110,7 +118,9 @@ class Prefetch:
     # What to fetch.
 
     def want(self, uuid: str, size: int) -> None:
-        """Fetch the image for an operator, also after a restart. Raises Unavailable if too many images wait."""
+        """Queue a fetch of the image for an operator. It survives a restart. Raises Unavailable if the queue is
+        full.
+        """
         if len(self._cached.asked()) >= self._limits.prefetch_queue_max:
             raise Unavailable("too many images wait to be fetched (limits.prefetch_queue_max)")
         self._cached.ask(uuid, size)
@@ -118,16 +128,18 @@ class Prefetch:
         self.scan()
 
     def scan(self) -> None:
-        """Scan the catalogue now."""
+        """Wake the background task that scans the catalogue for images to prefetch."""
         self._scan_due.set()
 
     def image_changed(self, image: Image) -> None:
-        """The image was changed or deleted."""
+        """Request a new scan if this changed or deleted image may matter to prefetch."""
         if image["visibility"] in SCOPES or image["uuid"] in (self.builds or ()) or self._cached.get(image["uuid"]):
             self.scan()
 
     def follow(self, uuid: str) -> None:
-        """Another gateway of the group has changed the image."""
+        """Request a new scan if an image that another gateway of the group has changed may matter to this gateway's
+        cache.
+        """
         if self._cached.get(uuid) is not None:
             self.scan()
         elif self._fills_caches() and (image := self._catalogue.get(self._store.read(), uuid)) is not None:
@@ -163,7 +175,7 @@ class Prefetch:
         return builds.target_of(image, self._config, holds_public=holds, level=self._level_now())
 
     def _due_target(self, image: Image) -> Target | None:
-        """The image's target, if this gateway has yet to bring the data there."""
+        """Return where this gateway still has to prefetch the image's data to, or None if there is nothing to do."""
         target = self.target(image)
         places = {(at["zone"], at["store"]) for at in image["locations"]}
         zones = {zone for zone, _ in places}
@@ -180,7 +192,9 @@ class Prefetch:
         return target if self._zone not in zones and (known is None or not known.prefetched or is_again) else None
 
     def _wants_copy(self, image: Image) -> bool:
-        """Whether its prefetched copy is to stay."""
+        """Return whether the settings still want the image's prefetched copy, and no permanent copy is in the same
+        store.
+        """
         target = self.target(image)
         own = prefetched.in_zone(image, self._zone)
         here = (at for at in image["locations"] if at["zone"] == self._zone and prefetched.is_permanent(image, at))
@@ -192,7 +206,7 @@ class Prefetch:
     # Scanning.
 
     async def run(self, copier: Copier) -> None:
-        """Scan and fetch; never returns."""
+        """Scan the catalogue and fetch the wanted images, until cancelled."""
         self._running.clear()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._store.writer(self._find))
@@ -246,7 +260,10 @@ class Prefetch:
         return _Attempt(backoff, time.monotonic() + delay_s)
 
     async def _builds(self) -> list[Build]:
-        """Reads a bounded number of rows at a time, so that clients are served in between."""
+        """Return a summary of the public images, and of other images that the prefetch rule covers, newest first.
+
+        Rows are read in bounded batches, so that clients are served in between.
+        """
         rules = self._config.cache.prefetch
         found = list[Build]()
         after = None
@@ -302,7 +319,10 @@ class Prefetch:
         return (build := (self.builds or {}).get(uuid)) is not None and build.is_superseded
 
     def _next(self) -> str | None:
-        """Superseded builds are fetched one at a time, so that a new build finds a free place."""
+        """Return the UUID of the next image to fetch, or None if none can start now.
+
+        A superseded build starts only while nothing else runs, so that a new build finds a free slot.
+        """
         now = time.monotonic()
         for uuid, attempt in self._attempts.items() if len(self._running) < self._limits.prefetch_running_max else ():
             if (
@@ -353,7 +373,7 @@ class Prefetch:
                     attempt.why = "fetching" if attempt.why == "no_space" or self._link.up else attempt.why
                     return await copier.bring(uuid, target.store, is_prefetched=True)
             except StorageFull:
-                if not self._pins.is_due(image):  # an operator has asked for the cache
+                if not self._pins.is_due(image):  # else an operator wants the image cached, so fall back to the cache
                     raise
                 target = None
         if target and target.is_store:
@@ -367,7 +387,10 @@ class Prefetch:
         return None
 
     def _admit_to_cache(self, uuid: str, size: int, target: Target) -> bool:
-        """False: the image gets its pin once its predecessor gives that up. Raises StorageFull."""
+        """Check that the data cache has space for the image, and pin the image if `target` requires it.
+
+        Returns False if the pin must wait until the previous build releases its own. Raises StorageFull.
+        """
         known = self._cached.get(uuid)
         if target.place is Place.CACHE:
             if not ((known and known.asked) or self._cache.has_room(size)):

@@ -1,10 +1,12 @@
 """Remote uploads: image data that gateways of other zones put into this zone's data stores.
 
 The sender is responsible for the data: it registers a location with their key, or withdraws them. A row names the
-sender until the catalogue has an image with that location. From then on the data belong to that image. Of images of
-other tenants than this zone serves, the registry is asked instead. Data of a silent sender are kept, because it may
-have registered them while this zone can't reach the registry. So their sum is bounded for each zone: otherwise a
-gateway's certificate would be enough to fill the disks of all others.
+sender until the catalogue has an image with that location. From then on the data belong to that image. Images of
+tenants that this zone doesn't serve are not in its catalogue, so the registry is queried about them.
+
+Data are kept even if the sender never follows up, because it may have registered them while this zone can't reach the
+registry. So their total size is bounded for each zone. Otherwise one gateway's certificate would be enough to fill the
+disks of all others.
 """
 
 import asyncio
@@ -48,6 +50,8 @@ _HOUR_US = 3_600_000_000
 
 
 class BeginDeposit(Step[Grant]):
+    """The step that admits an upload from another zone, and records its key in the ledger."""
+
     ticket: Ticket
     zone: str
     uuid: str
@@ -55,6 +59,8 @@ class BeginDeposit(Step[Grant]):
 
 
 class FinishDeposit(Step[None]):
+    """The step that records that an upload from another zone is completely stored."""
+
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
     changes_image: ClassVar[bool] = True
 
@@ -63,8 +69,12 @@ class FinishDeposit(Step[None]):
 
 
 class RemoteUploads:
-    """`deposits` by key: {"uuid", "from": zone, "store", "since_us", "size"}. Those of images that this zone doesn't
-    see also have the image's "number", and "gone_us", when the registry first said that it is deleted."""
+    """Accepts image data from other zones, and tracks them until an image owns them or the sender withdraws them.
+
+    The table `deposits` has a row for each key: {"uuid", "from": zone, "store", "since_us", "size"}. For an image that
+    is not in this zone's catalogue, the row also has the image's "number", and "gone_us", the time at which the
+    registry first reported its deletion.
+    """
 
     def __init__(self, db: Database, blobs: Blobs, registry: Uplink) -> None:
         self._store = db.store
@@ -78,7 +88,8 @@ class RemoteUploads:
         self._garbage = blobs.ledger.garbage
         self._keep_us = int(max(db.config.deletion.delay_h, db.config.deletion.strangers_delay_h) * _HOUR_US)
         self._withdrawn: OrderedDict[str, None] = OrderedDict()
-        # By zone: bytes that have arrived of running uploads; bytes and number of data that no image owns.
+        # By sending zone: the bytes received by running uploads, and the bytes and number of uploads that no image
+        # owns.
         self._arriving: Counter[str] = Counter()
         self._unowned: Counter[str] = Counter()
         self._uploads: Counter[str] = Counter()
@@ -91,8 +102,10 @@ class RemoteUploads:
     async def accept(
         self, zone: str, uuid: str, key: str, body: AsyncIterator[bytes], store: str | None = None
     ) -> StoredLocation:
-        """Store `body` durably under `key` for image `uuid`, in the store with that name or the default one. A failure
-        leaves nothing behind. Raises StorageFull if the zone has too much here that no image owns."""
+        """Store an upload from `zone` durably under `key`, in `store` or the default store, and return its location.
+
+        A failure leaves nothing behind. Raises StorageFull if that zone has too much data here that no image owns.
+        """
         if not _is_uuid(uuid):
             raise BadRequest("the request does not name the image that the data are of")
         into = self._own.chosen(store)
@@ -143,7 +156,10 @@ class RemoteUploads:
             raise Conflict("the sender has withdrawn these data")
 
     def _add_up(self) -> None:
-        """Find out what no image owns. That takes tens of milliseconds for thousands of uploads."""
+        """Recount, for each sending zone, the uploads that no image owns and their bytes.
+
+        That takes tens of milliseconds for thousands of uploads, so it is done at most once per `_ADD_UP_S`.
+        """
         if time.monotonic() - self._added_up_at < _ADD_UP_S:
             return
         read = self._store.read()
@@ -157,7 +173,7 @@ class RemoteUploads:
         self._added_up_at = time.monotonic()
 
     def _room(self, zone: str) -> int:
-        """How many bytes the zone may still put here."""
+        """Return how many more bytes `zone` may upload here before it must register some of them."""
         return self._limits.remote_uploads_max_bytes - self._unowned[zone]
 
     async def _bounded(
@@ -175,15 +191,17 @@ class RemoteUploads:
         return StorageFull(_FULL)
 
     async def run(self) -> None:
-        """Ask the registry now and then which of the data have an image; never returns."""
+        """Periodically check with the registry which remote uploads belong to an image. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._limits.fates_ask_s)
             with suppress(RegistryAway, RegistryRefused):
                 await self.ask()
 
     async def ask(self) -> None:
-        """Ask the registry which of the data have an image. Those of deleted images are kept as long as others in the
-        trash, and then removed."""
+        """Query the registry for the image that owns each remote upload, and record the results.
+
+        The data of a deleted image are kept as long as data in the trash, and then removed.
+        """
         after = b""
         while rows := list(islice(self._store.read().scan("deposits", after), self._limits.deletions_batch_max)):
             keys = [key.decode() for key, _ in rows if is_key(key.decode(errors="replace"))]
@@ -218,7 +236,11 @@ class RemoteUploads:
             deposits.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))
 
     def withdraw(self, zone: str, key: str) -> None:
-        """The sender withdraws its data. Raises NotFound, Forbidden, and Conflict once an image owns them."""
+        """Discard a remote upload at the request of its sender `zone`.
+
+        Raises NotFound, Forbidden, DataUnavailable while the upload still runs, or Conflict once an image owns the
+        data.
+        """
         with self._store.transaction() as txn:
             row = txn.row("deposits", key.encode())
             if row is None:
@@ -228,14 +250,18 @@ class RemoteUploads:
             if self._owned(txn, row, key) or owners.owner(txn, key) not in (None, row["uuid"]):
                 raise Conflict("an image owns these data")
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), placed_by=zone)
-        self._garbage.note_withdrawn([key])  # the sender has asked the registry
+        self._garbage.note_withdrawn([key])  # the sender has already checked with the registry
 
     async def durable(self) -> None:
         """Wait until the disk has what was written so far."""
         await self._store.durable()
 
     def _missing(self, txn: Txn, key: str) -> GatewayError:
-        """The withdrawal may arrive before the data: these are refused when they come."""
+        """Return the error for the withdrawal of a key that has no completed upload.
+
+        A withdrawal may arrive before its data. So an unknown key is remembered, and its data are refused when they
+        come.
+        """
         if txn.get("uploads", key.encode()) is not None:
             return DataUnavailable("the data are still coming in; ask again")
         self._withdrawn[key] = None
@@ -244,7 +270,7 @@ class RemoteUploads:
         return NotFound("no such remote upload here")
 
     def settle(self) -> None:
-        """Delete rows of data that an image owns by now. Each call checks a bounded number of rows."""
+        """Stop tracking the remote uploads that an image now owns. Each call checks a bounded number of rows."""
         batch = self._limits.prune_batch_max
         keys = [key for key, _ in islice(self._store.read().scan("deposits", self._next), batch)]
         self._next = keys[-1] + b"\x00" if len(keys) == batch else b""

@@ -1,7 +1,8 @@
-"""The replicator works through the backlog of copies that this zone owes (`database.replicas`), at its leader.
+"""Works through the backlog of copies that replication rules require in this zone (`database.replicas`).
 
-The backups of a server are copied one after the other, so that each builds on the chunks of the one before. Sources
-take turns, and one that is down costs a single attempt now and then. An image that fails holds up no other.
+It runs at the zone's leader. A *series* is the backups of one server. They are copied in order, so that each reuses the
+chunks of the previous one. A *source* is the set of zones that have the data. Sources are served round-robin, and an
+unreachable source costs only an occasional attempt. A failing image doesn't block other images.
 """
 
 import asyncio
@@ -24,13 +25,14 @@ from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
 
-# As many as the copier runs. A source that falls silent keeps its places for minutes, so it gets half.
+# The total matches the copier's limit. A source that stops responding holds its slots for minutes, so it gets only
+# half.
 _RUNNING_MAX = 8
 _OF_SOURCE_MAX = 4
-# Series with new images that are remembered for each source; a round finds the others.
+# How many series with new images are remembered for each source. The next round finds the others.
 _FRESH_MAX = 1024
 _RETRY_MAX_S = 60.0
-# A large backlog that fails at once must not take the processor.
+# A large backlog whose copies fail immediately must not use up the CPU.
 _FAILURE_PAUSE_S = 0.1
 _LOOK_S = 0.5
 _SEARCHED = b"replicas.searched"
@@ -38,7 +40,11 @@ _SEARCHED = b"replicas.searched"
 
 @dataclass(slots=True)
 class _Source:
-    """A *round* visits all its series; `round_at` is when the next one is due, `visited` how far the present one is."""
+    """The scheduling state of the pending copies that come from the same source zones.
+
+    A *round* visits each series (the backups of one server) in this part of the backlog. `round_at` is when the next
+    round is due, and `visited` is the last series of the current round. `fresh` holds series with new images.
+    """
 
     prefix: bytes
     backoff: Backoff
@@ -49,7 +55,9 @@ class _Source:
     is_down: bool = False
 
     def next_series(self, read: Txn) -> bytes | None:
-        """The series to begin now."""
+        """Return the backlog prefix of the next series (one server's backups) to copy, or None if none can start
+        now.
+        """
         is_due = self.round_at <= time.monotonic()
         is_paused = self.is_down and (self.running or not (is_due or self.round_at == inf))
         if is_paused or len(self.running) >= _OF_SOURCE_MAX:
@@ -76,7 +84,7 @@ class _Source:
 
 
 class Replicator:
-    """Notes the copies that are owed, and has them made by the copier that `run` gets."""
+    """Records the copies that replication rules require in this zone, and has the copier make them."""
 
     def __init__(self, store: Store, catalogue: Catalogue, link: Uplink, zone: str) -> None:
         self._store = store
@@ -89,13 +97,15 @@ class Replicator:
 
     @property
     def problem(self) -> str | None:
-        """The last failure, as long as that copy is owed."""
+        """The message of the last failed copy, as long as that copy is still in the backlog."""
         if self._failure is None or self._store.committed().get("meta", self._failure[0]) is None:
             return None
         return self._failure[1]
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        """The registry has sent this image, which is in the catalogue now."""
+        """Add an image that has just entered the catalogue to the backlog, if a rule requires a copy that this zone
+        lacks.
+        """
         if not replicas.may_have_any(txn.get("catalogue", key_of(uuid))):
             return
         if key := replicas.owed(self._catalogue.registered(txn, uuid), self._zone):
@@ -114,7 +124,7 @@ class Replicator:
         self._wake.set()
 
     async def run(self, copier: Copier, bounds: KeptBounds) -> None:
-        """Never returns."""
+        """Make the copies in the backlog while the registry is reachable. Runs until cancelled."""
         self._sources = {}
         key = None
         while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
@@ -163,7 +173,10 @@ class Replicator:
         self._wake.set()
 
     async def _copy(self, copier: Copier, bounds: KeptBounds, key: bytes) -> None:
-        """The row stays until the registry has the copy."""
+        """Make the copy for the backlog row `key`, if the project's limits allow it.
+
+        The row is deleted once the registry has recorded the copy, or the copy is no longer required.
+        """
         if (image := self._owed(self._store.read(), key)) is not None:
             replica = replicas.wanted(image, self._zone) or {}
             stores = replica.get("store"), *replica.get("or_stores", ())
@@ -180,8 +193,12 @@ class Replicator:
         return image if replicas.owed(image, self._zone) == key else None
 
     async def _search_once(self) -> None:
-        """A gateway of an earlier release, which was away when the level was raised, has taken images without noting
-        their copies, and has counted those for the quotas."""
+        """Scan the whole catalogue, once per database, for required copies that are missing from the backlog.
+
+        A gateway of an earlier release that was unreachable when the feature level was raised has received images
+        without recording their copies in the backlog. It has also counted those copies towards quotas, so the usage is
+        recounted.
+        """
         store = self._store
         after = b""
         if store.read().get("meta", _SEARCHED) is not None:

@@ -1,5 +1,8 @@
-"""The leader follows each rollout to its end: it decides whether tenants wait for the successor's data, and releases
-the predecessor. Time counts only while the changefeed runs, so nothing ends during a partition."""
+"""Follows rollouts, in which a new build of a public image (the successor) takes over the name of its predecessor.
+
+The zone's leader decides whether tenants keep getting the predecessor until the successor's data arrive, and releases
+the predecessor at the end. Timers run only while the changefeed is current, so none expires during a partition.
+"""
 
 import asyncio
 import time
@@ -16,16 +19,16 @@ from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
 
 LOOK_S = 0.5
-# Between the two renames of a swap, and between a client's look-up and its download.
+# The time allowed between the two renames of a swap, and between a client's look-up and its download.
 GAP_MAX_S = 60.0
-# For a successor to be created, after the name has become vacant.
+# The time allowed for a successor to be created after the name has become vacant.
 VACANCY_MAX_S = 3600.0
 _PROBE_S = 30.0
 _PROBED_MAX = 3
 
 
 class Rollouts:
-    """One background task, `run`."""
+    """The leader's background task that decides how long an earlier build of a public image stands in for a new one."""
 
     def __init__(self, db: Database, blobs: Blobs, prefetch: Prefetch, link: Uplink) -> None:
         self._store = db.store
@@ -40,7 +43,10 @@ class Rollouts:
         self._probes: dict[str, tuple[bool, float]] = {}
 
     async def run(self) -> None:
-        """Update the records of former names, and remove those whose rollout has ended. Runs until cancelled."""
+        """Update the records of names that public images have lost, and remove them once the new build has taken over.
+
+        Records also expire. Runs until cancelled.
+        """
         while True:
             await asyncio.sleep(LOOK_S)
             missing = [rollout.decision.successor for rollout in self._rollouts() if rollout.decision.replaces]
@@ -66,7 +72,10 @@ class Rollouts:
         return (self._prefetch.lack(build) or ("fetching",))[0] in ("fetching", "unreachable", "failed")
 
     async def _is_awaited(self, successor: Image) -> bool:
-        """Tenants don't wait for data that nothing fetches, as long as a download can."""
+        """Return whether tenants should keep getting the previous build until the data of `successor` arrive.
+
+        They shouldn't if prefetch won't fetch the data and a download can reach a zone that has them.
+        """
         if not self._link.up or self._is_coming(successor["uuid"]):
             return True
         zones = [at["zone"] for at in successor["locations"] if at["zone"] and at["status"] == "active"]
@@ -78,7 +87,10 @@ class Rollouts:
         return True
 
     def _follow(self, rollout: Rollout, former: Former, age_s: float, is_awaited: bool | None) -> None:
-        """Update or remove the record of a former name, which has been in its present phase for `age_s`."""
+        """Update the record of a name that an earlier build has lost, or remove the record if it is no longer needed.
+
+        `age_s` is how long the record and the rollout's verdict have been unchanged.
+        """
         row = former.row
         image = former.image
         verdict, successor, _ = rollout.decision

@@ -19,7 +19,7 @@ _EXACT = "nothing was kept. Use the file that `openstack image save` writes: an 
 
 
 class Seeding:
-    """Works at any gateway of a group, and during a partition."""
+    """Loads an image's data from an operator's file. It works at any gateway of a group, and during a partition."""
 
     def __init__(self, blobs: Blobs, copier: Copier) -> None:
         self._blobs = blobs
@@ -28,8 +28,12 @@ class Seeding:
         self._copier = copier
 
     async def seed(self, uuid: str, size: int | None, body: AsyncIterator[bytes]) -> bool:
-        """Pin the image with these data. Prefetch or repair move them from the cache into a store. False: a store has
-        them already. Raises NotFound, Conflict, BadRequest for other data, and StorageFull."""
+        """Verify `body` against the image's hash, and pin it in the data cache. Return False if a store already has the
+        data.
+
+        Prefetch or repair later move the data from the cache into a store. Raises NotFound, Conflict, StorageFull, or
+        BadRequest if the data don't match the image.
+        """
         if (image := self._cached.find(uuid)) is None:
             raise NotFound(f"no image has the UUID {uuid} in this zone: publish it first, and wait until it is listed")
         if image["size"] is None or not (sha512_of(image) or image["checksum"]):

@@ -1,7 +1,8 @@
-"""The leader's care of prefetched copies: it admits them, registers them, and gives up their space.
+"""Manages prefetched copies at the zone's leader: admits them, registers them, and evicts them to free space.
 
-In a store with files they take at most half of the space that other data leave. Other stores don't tell their free
-space, so `data_pinned_max_bytes` bounds them. Superseded builds make room for current ones, and all do for uploads.
+In a file system store they take at most half of the space that other data leave. Other stores don't report their free
+space, so `data_pinned_max_bytes` is the limit there. Superseded builds are evicted for current builds, and current
+builds too are evicted for uploads.
 """
 
 import asyncio
@@ -30,13 +31,18 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-# A superseded build is registered only while it has fewer copies. Else each freed place would be taken again.
+# A copy of a superseded build is registered only while the image has fewer copies than this. Otherwise every freed slot
+# in its list of locations would be taken again.
 _COPIES_MIN = 3
 _FREEING_S = 2.0
 
 
 class GiveWay(Step[bool]):
-    """The write of `key` lacks `size` bytes in these stores. True: space is being freed."""
+    """The step that requests the eviction of prefetched copies, because the write of `key` lacks `size` bytes in
+    `stores`.
+
+    Its result is whether space is being freed.
+    """
 
     stores: list[str]
     size: int
@@ -50,7 +56,7 @@ class _Copy(NamedTuple):
 
 
 class SpareCopies:
-    """One background task, `run`."""
+    """Reserves space for prefetched copies, reports them to the registry, and evicts them when space is needed."""
 
     def __init__(self, db: Database, blobs: Blobs, link: Uplink) -> None:
         self._db = db
@@ -75,14 +81,20 @@ class SpareCopies:
         link.on_link_change(lambda _is_up: self._wake.set())
 
     def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
-        """`order` has all builds, `superseded` some of them; both begin with the least useful."""
+        """Record the result of a prefetch scan, and wake the background task.
+
+        `order` has the UUIDs of all builds, and `superseded` those of the outdated builds. Both start with the first to
+        evict.
+        """
         self._order = order
         self._superseded = superseded
         self._predecessors = predecessors
         self._wake.set()
 
     def _copies(self, uuids: Iterable[str] | None = None, stores: Collection[str] | None = None) -> list[_Copy]:
-        """Also those of deleted images."""
+        """Return the prefetched copies, including those of images in the trash, optionally filtered by image and
+        store.
+        """
         read = self._store.read()
         found = []
         for uuid in prefetched.uuids(read) if uuids is None else uuids:
@@ -97,13 +109,16 @@ class SpareCopies:
 
     @asynccontextmanager
     async def space_for(self, image: Image, store: str | None, replaced: int, copier: Copier) -> AsyncIterator[None]:
-        """Reserve space for a copy, after which a predecessor gives up `replaced` bytes. Raises StorageFull."""
+        """Reserve space for a prefetched copy of the image while the block runs. Raises StorageFull.
+
+        `replaced` is the size in bytes of the previous build, which can be evicted once the copy is complete.
+        """
         uuid = image["uuid"]
         size = image["size"] or 0
         name = self._own.chosen(store).name
         has_files = isinstance(self._own.get(name), FilesystemStore)
         (key, freed_at) = self._served
-        # A store without files has refused that upload, and its client may try again.
+        # In a store other than a file system, the upload that needed the space has failed, and its client may retry.
         may_return = not has_files and time.monotonic() < freed_at + self._limits.prefetch_scan_s
         if self._giving_way.locked() or (key and (may_return or arrivals.of_object(self._store.read(), key))):
             raise StorageFull(f"an upload needs the space in store {name}")
@@ -122,7 +137,9 @@ class SpareCopies:
             del self._coming[uuid]
 
     def _excess(self, name: str, replaced: int = 0) -> int:
-        """The bytes that copies must give up in this store."""
+        """Return by how many bytes the prefetched copies, including running ones, exceed their limit in store
+        `name`.
+        """
         coming = sum(size for store, size, _ in self._coming.values() if store == name)
         held = coming + sum(copy.stored_bytes for copy in self._copies(stores=[name]))
         if not isinstance(store := self._own.get(name), FilesystemStore):
@@ -136,7 +153,11 @@ class SpareCopies:
     # Giving up space.
 
     async def _ask_for_space(self, stores: list[str], size: int, key: str) -> bool:
-        """At any gateway."""
+        """Request that the leader evict prefetched copies for the write of `key`, and return whether it is freeing
+        space.
+
+        This works at any gateway of a group.
+        """
         with suppress(GatewayError):
             if holds_public(self._db.config, self._store.committed()):
                 return await self._blobs.ingest.ask(GiveWay(stores, size, key))
@@ -148,7 +169,7 @@ class SpareCopies:
     async def _give_way(self, step: GiveWay) -> bool:
         if (arrival := arrivals.of_object(self._store.read(), step.key)) and arrival.get("is_prefetched"):
             return False
-        async with self._giving_way:  # each gateway of a group that gets a copy of the upload asks
+        async with self._giving_way:  # each gateway of a group that gets a copy of the upload sends this step
             if self._served[0] != step.key or time.monotonic() > self._served[1] + _FREEING_S:
                 if not await self._free(step):
                     return False
@@ -165,9 +186,10 @@ class SpareCopies:
         return any(stopped) or await self._release(copies, step.size, for_upload=True)
 
     async def _release(self, copies: list[_Copy], size: int, *, for_upload: bool = False, partly: bool = False) -> bool:
-        """Remove the first copies that free `size` bytes; none if all would not be enough, unless `partly`.
+        """Evict prefetched `copies`, in order, until `size` bytes are freed.
 
-        A zone with a permanent copy must answer, or these could be the last bytes.
+        If that much can't be freed, evict nothing and return False, unless `partly` is set. A copy is evicted only if a
+        zone with a permanent copy responds, because it could otherwise be the only one left.
         """
         zones = sorted({zone for copy in copies for zone in self._originals(copy.image)})
         answers = await asyncio.gather(*map(self._reaches, zones))
@@ -195,7 +217,7 @@ class SpareCopies:
         return zone == self._own.zone or await self._blobs.machine.link.client.reaches(zone)
 
     def _originals(self, image: Image) -> set[str]:
-        """The zones whose permanent copies make this zone's prefetched one dispensable."""
+        """Return the zones whose permanent copies allow evicting this zone's prefetched copy; none if it must stay."""
         zone = self._own.zone
         cached = self._blobs.machine.cached.get(image["uuid"])
         if (cached and cached.pinned == OPERATOR) or self._catalogue.has_pending(self._store.read(), image["uuid"]):
@@ -207,7 +229,11 @@ class SpareCopies:
     # Background.
 
     async def run(self, is_wanted: Callable[[Image], bool]) -> None:
-        """Never returns. `is_wanted`: whether the settings want a prefetched copy of the image."""
+        """Register prefetched copies and evict surplus ones, after each scan or change of the link. Runs until
+        cancelled.
+
+        `is_wanted(image)` returns whether the settings still want a prefetched copy of the image.
+        """
         while True:
             await self._wake.wait()
             self._wake.clear()

@@ -1,7 +1,7 @@
-"""Spot checks: every few seconds the leader looks for a few copies in each store, and for last copies in the trash.
+"""Spot checks: every few seconds the leader probes a few copies in each data store, and last copies in the trash.
 
-A copy that is missing sets off the search for lost data, which can take hours. That copy is looked for until it is back
-or the registry knows of its loss, and meanwhile its store counts as unreadable.
+A missing copy starts the search for lost data, which can take hours. That copy is probed again until it reappears or
+the registry knows of its loss. Meanwhile its store counts as unreadable.
 """
 
 import asyncio
@@ -20,25 +20,29 @@ from zonegw.database.quarantine import skipped
 from zonegw.database.subsystem import Database
 from zonegw.records import Image, Location, TrashRow
 
-# Requests are billed. A look takes one sample of each group and a few last copies, with up to six requests each.
+# Object stores bill requests. A check probes one sample of each group and a few last copies, with up to six requests
+# each.
 _LOOKS_PER_RETRY = 6
 _LAST_COPIES_AT_ONCE = 2
 _LOOK_MIN_S = 0.1
-# Rows of the owners among which a look finds its next samples; they take some milliseconds.
+# How many rows of the ledger's `owners` table a check reads to find its next samples. They take a few milliseconds.
 _ROWS_AT_ONCE = 128
 _REST_S = 0.01
 _SAMPLES_MAX = 8
 
 Key = TypeVar("Key")
 _Group = tuple[str, bool]
-"""A store, and whether the copies are of other zones' images."""
+"""A group of copies that is sampled separately: a store's name, and whether the copies are of other zones' images."""
 _Sample = tuple[str, str]
-"""UUID and key."""
+"""A copy to probe: the image's UUID and the data key."""
 
 
 class SpotChecks:
-    """`stores` are those with copies of other zones that can't be read, each with the reason. `kept` are the numbers of
-    the deleted images whose last copies can't. Both have what failed twice in a row, and are None until that is known.
+    """Probes samples of this zone's copies, to notice quickly when a data store or a last copy becomes unreadable.
+
+    `stores` maps each store whose copies of other zones' images are unreadable to the reason. `kept` does the same for
+    unreadable last copies, by image number. Both hold only what failed twice in a row, and are None until the first
+    result.
     """
 
     def __init__(self, db: Database, own: OwnStores, trash: Trash) -> None:
@@ -49,7 +53,7 @@ class SpotChecks:
         self._samples: dict[_Group, deque[_Sample]] = defaultdict(lambda: deque(maxlen=_SAMPLES_MAX))
         self._after = b""
         self._failed: dict[_Group, tuple[_Sample, str]] = {}
-        # Why each last copy can't be read, by number; the one that was looked for longest ago is first.
+        # Why each last copy is unreadable, or None, by image number. The least recently probed copy comes first.
         self._last: dict[int, str | None] = {}
         self._rechecks = 0
         self.stores: dict[str, str] | None = None
@@ -63,7 +67,7 @@ class SpotChecks:
         return next(chain(stores, last), None)
 
     def note(self, image: Image) -> None:
-        """Make the image's copies in this zone the next samples."""
+        """Add the image's copies in this zone to the samples that the spot checks probe."""
         is_foreign = image["home_zone"] != self._own.zone or self._own.zone in replicas.of(image)
         for at in self._active(image):
             if (sample := (image["uuid"], at["key"])) not in (samples := self._samples[at["store"], is_foreign]):
@@ -74,7 +78,7 @@ class SpotChecks:
         return [at for at in here if is_valid(at["key"]) and owners.owns(self._store.committed(), image, at)]
 
     async def run_stores(self) -> None:
-        """Never returns."""
+        """Probe sample copies in each data store periodically, and update `stores`. Runs until cancelled."""
         while self._catalogue.position(self._store.committed()) is None:  # noqa: ASYNC110
             await asyncio.sleep(self._store.limits.retry_delay_max_s)
         await self._collect_all()
@@ -83,12 +87,12 @@ class SpotChecks:
             self._collect()
 
     async def run_last_copies(self) -> None:
-        """Never returns."""
+        """Probe the last copies in the trash periodically, and update `kept`. Runs until cancelled."""
         async for found in self._lasting(self._look_at_last_copies):
             self.kept = found
 
     async def _lasting(self, look: Callable[[], Awaitable[dict[Key, str]]]) -> AsyncIterator[dict[Key, str]]:
-        """The failures that each look has in common with the one before."""
+        """Call `look` periodically, and yield the failures that it has reported twice in a row."""
         before = None
         while True:
             now = await look()
@@ -98,13 +102,15 @@ class SpotChecks:
             await asyncio.sleep(max(_LOOK_MIN_S, self._store.limits.lost_data_retry_s / _LOOKS_PER_RETRY))
 
     async def _collect_all(self) -> None:
-        """Find a sample of each group, however small."""
+        """Scan the whole ledger for sample copies, so that even a store with very few copies gets probed."""
         self._after = b""
         while self._collect():  # noqa: ASYNC110
             await asyncio.sleep(_REST_S)
 
     def _collect(self) -> bool:
-        """Take samples from the next rows of the owners, whose keys are random; False after the last."""
+        """Take sample copies from the next batch of ledger rows, whose order is random. Return whether more rows may
+        follow.
+        """
         read = self._store.committed()
         rows = list(islice(read.scan(owners.TABLE, self._after), _ROWS_AT_ONCE))
         for key, row in rows:
@@ -115,7 +121,7 @@ class SpotChecks:
         return bool(self._after)
 
     def _location(self, sample: _Sample) -> Location | None:
-        """None if the registry no longer counts on this copy."""
+        """Return the sample's location, or None if the registry no longer lists it as an active copy."""
         with skipped(f"image {sample[0]}"):
             image = self._catalogue.registered(self._store.committed(), sample[0])
             return next((at for at in (self._active(image) if image else ()) if at["key"] == sample[1]), None)
@@ -140,12 +146,18 @@ class SpotChecks:
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
     def _chosen(self, group: _Group) -> tuple[_Sample, Location] | None:
-        """The sample that has failed, or else the next one."""
+        """Return the group's sample to probe, with its location: the sample that failed last time, or else the next
+        one.
+        """
         samples = (*self._failed.get(group, ())[:1], *self._samples[group])
         return next(((sample, at) for sample in samples if (at := self._location(sample))), None)
 
     async def _look_at_last_copies(self) -> dict[int, str]:
-        """Looks for new ones, and for a few others; for all, if one of those has changed or data were found missing."""
+        """Probe last copies, and return the reason for each unreadable one by image number.
+
+        This probes new last copies and a few known ones. It probes all if a result has changed or data were found
+        missing.
+        """
         copies = dict[int, TrashRow]()
         silent = dict[str, str]()
         after = ""

@@ -1,4 +1,7 @@
-"""The leader's part of a copy into a store of this zone: it admits one at a time, and adds its location."""
+"""The leader's part of copying an image into a data store of this zone.
+
+The leader admits one copy per image and store at a time, and adds the finished copy's location to the image.
+"""
 
 from typing import ClassVar, cast
 
@@ -22,8 +25,11 @@ _TOTALS_ROW = b"copies.totals"
 
 
 class Totals(msgspec.Struct):
-    """Of all copies from other zones into this one: the sizes of their images, and what the attempts that succeeded
-    have received."""
+    """Cumulative statistics of the copies from other zones into this zone.
+
+    `image_bytes` is the total size of the images. `link_bytes` is what the successful attempts received over the
+    network.
+    """
 
     copies: int = 0
     image_bytes: int = 0
@@ -35,7 +41,10 @@ def totals(txn: Txn) -> Totals:
 
 
 class BeginCopy(Step[Grant]):
-    """Raises CopyNotNeeded."""
+    """The step that requests permission to copy an image into `store`.
+
+    It raises CopyNotNeeded if the store already has the image or is receiving it.
+    """
 
     ticket: Ticket
     uuid: str
@@ -44,7 +53,11 @@ class BeginCopy(Step[Grant]):
 
 
 class FinishCopy(Step[None]):
-    """A copy for a client's `request` is bound by the quota. `link_bytes` is None if the source was in this zone."""
+    """The step that adds the location of a finished copy to its image.
+
+    A copy for a client's `request` is bound by the quota. `link_bytes` is the number of bytes received from other
+    zones, or None if the source was in this zone.
+    """
 
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
     changes_image: ClassVar[bool] = True
@@ -57,7 +70,9 @@ class FinishCopy(Step[None]):
 
 
 class MakePermanent(Step[None]):
-    """A client has asked for a copy that this zone has prefetched. It counts for the quota from now on."""
+    """The step that turns a prefetched copy into a permanent one at a client's request. It then counts towards the
+    quota.
+    """
 
     changes_image: ClassVar[bool] = True
 
@@ -70,19 +85,19 @@ def in_store(image: Image, zone: str, store: str) -> list[Location]:
 
 
 def has_copy(image: Image, zone: str, store: str) -> bool:
-    """Whether the store has the image's data, and has not lost them."""
+    """Return whether the image has an active location in this store of `zone`, so one that is not marked lost."""
     return any(at["status"] == "active" for at in in_store(image, zone, store))
 
 
 def check_copy(image: Image, placed: StoredLocation) -> None:
-    """Raises WrongData unless the data have the image's size and its strongest known digest."""
+    """Check that a new copy has the image's size and its strongest known digest. Raises WrongData."""
     size = placed["size"] if image["size"] is None else image["size"]
     expected = Expected(image["uuid"], size, sha512_of(image), image["checksum"], ())
     expected.check(placed["size"], placed["sha512"], placed["md5"])
 
 
 class CopySteps:
-    """Takes these steps."""
+    """The leader's handlers for the steps that begin a copy, finish it, or make a prefetched copy permanent."""
 
     def __init__(self, images: Images, arrivals: Arrivals) -> None:
         self._images = images
@@ -105,7 +120,7 @@ class CopySteps:
         await images.settle(image, position)
 
     def _lacking(self, txn: Txn, uuid: str, store: str, is_prefetched: bool) -> Image:
-        """The image, if it can get a copy in this store now."""
+        """Return the image after checking that it needs a copy in `store` and can get one now."""
         images = self._images
         image = images.find(txn, _GATEWAY.who, uuid)
         if has_copy(image, images.zone, store):

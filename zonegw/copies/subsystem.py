@@ -1,4 +1,4 @@
-"""The copier, and all that gives it work."""
+"""Builds the copier and the components that use it, such as prefetch, replication and repair."""
 
 from functools import partial
 from typing import Any
@@ -27,7 +27,11 @@ from zonegw.sync.subsystem import Sync
 
 
 class Copies(Subsystem):
-    """The `lifecycle` has noted the wanted copies since before there was a copier to make them."""
+    """The subsystem that makes, checks and repairs the copies of images in this zone.
+
+    Prefetch and the replicator come from `lifecycle`, which is built earlier and records wanted copies before the
+    copier exists.
+    """
 
     OF_LEADER = ("images_lacking_data", "public_images_held", "public_images_lacking")
 

@@ -1,6 +1,6 @@
-"""Activity: image data that are on their way into this zone. They come by uploads, staged data and import jobs.
+"""Tracks the image data that are entering this zone: running uploads, staged data and import jobs.
 
-Images and quotas read it: a client sees the progress in the image's status, which the registry does not know.
+Quotas count this activity, and clients see it in an image's status. The registry does not know of it.
 """
 
 from dataclasses import dataclass
@@ -19,14 +19,17 @@ UPLOADING: Final = "uploading"
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """Data that a client is sending, for an image that belongs to `project`."""
+    """An upload or staging request in progress: the project that owns the image, and the status that clients see."""
 
     project: str | None
     status: str
 
 
 class Activity:
-    """A view of the ledger and the import jobs. Without a `txn`, methods use that of a use case."""
+    """A view of the uploads, staged data and imports in progress, read from the ledger and the import jobs.
+
+    Without a `txn`, methods read the writers' view of the database, which includes uncommitted changes.
+    """
 
     def __init__(self, store: Store, ledger: Ledger, jobs: ImportJobs) -> None:
         self._store = store
@@ -35,11 +38,11 @@ class Activity:
         self.jobs = jobs
 
     def follow(self, txn: Txn, table: str, key: bytes) -> None:
-        """Another gateway of the group has changed a row of `staged`, `imports` or `uploads`."""
+        """Update the in-memory state after another gateway changed a row of `staged`, `imports` or `uploads`."""
         (self._arrivals if table == "uploads" else self.staged if table == "staged" else self.jobs).follow(txn, key)
 
     def transfer(self, uuid: str, txn: Txn | None = None) -> Transfer | None:
-        """The data that a client is sending for the image."""
+        """Return the upload or staging request that is in progress for the image, if any."""
         return self._transfer(txn or self._store.read(), uuid, self.jobs.latest(uuid))
 
     def _transfer(self, txn: Txn, uuid: str, job: Job | None) -> Transfer | None:
@@ -52,17 +55,17 @@ class Activity:
         return {uuid: found for uuid in self._arrivals.images() if (found := self.transfer(uuid, txn))}
 
     def staging(self, txn: Txn) -> set[str]:
-        """Images with staged data, complete or on their way."""
+        """Return the UUIDs of the images whose data are staged or are being staged."""
         arriving = (uuid for uuid, transfer in self._transfers(txn).items() if transfer.status == UPLOADING)
         return {*arriving, *self.staged.sizes()}
 
     def incomplete(self, txn: Txn | None = None) -> set[str]:
-        """Images whose data are being transferred or imported, or are staged."""
+        """Return the UUIDs of the images whose data are being uploaded or imported, or are staged."""
         importing = (job.uuid for job in self.jobs.unfinished())
         return {*self._transfers(txn or self._store.read()), *self.staged.sizes(), *importing}
 
     def incomplete_committed(self) -> set[str]:
-        """The same for clients."""
+        """Return the UUIDs of the images with a running upload or import or with staged data, as of the last commit."""
         importing = (job.uuid for job in self.jobs.committed() if not job.done)
         return {*self._transfers(self._store.committed()), *self.staged.committed_sizes(), *importing}
 
@@ -73,15 +76,17 @@ class Activity:
         attempts.forget(txn, uuid)
 
     def present(self, txn: Txn, image: Image) -> Image:
-        """An image of a use case's view, with the status and the attributes that describe its upload or import."""
+        """Return the image with the status and attributes of its upload or import, including uncommitted changes."""
         uuid = image["uuid"]
         job = self.jobs.latest(uuid)
         return self._present(image, self._transfer(txn, uuid, job), job, self.staged.size(uuid))
 
     def present_committed(self, image: Image) -> Image:
-        """The same for an image that was just read from the committed view: nothing is ahead of its rows.
+        """Return the image as clients see it, with the committed status and attributes of its upload or import.
 
-        Only readers see a withdrawn image as deactivated. Writes go by its real status, so it can still be deactivated.
+        `image` must just have been read from the committed view, so that the activity is not newer than the image. An
+        image that an operator has withdrawn in this zone appears as deactivated. Writes use its real status, so it can
+        still be deactivated.
         """
         image = withdrawals.applied(self._store.committed(), image)
         uuid = image["uuid"]

@@ -38,8 +38,11 @@ def check_attributes(
     before: Mapping[str, Any] | None = None,
     formats: Formats = USUAL_FORMATS,
 ) -> None:
-    """Check what a client sets. Formats that the image had `before` can stay: it may be from another zone or a Glance.
-    Raises BadRequest or BodyTooLarge."""
+    """Validate the attributes, properties and tags that a client sets. Raises BadRequest or BodyTooLarge.
+
+    A format that the image already had `before` is accepted, because the image may come from another zone or from
+    Glance.
+    """
     _check_length("name", attributes["name"], limits.name_max_chars)
     check_string("owner", attributes["owner"], limits.name_max_chars)
     for name, allowed in formats.items():
@@ -61,7 +64,7 @@ def check_attributes(
 
 
 def metadata_bytes(name: str | None, properties: Mapping[str, Any], tags: list[str]) -> int:
-    """The size that `limits.metadata_max_bytes` bounds."""
+    """Return the encoded size of an image's name, properties and tags, which `limits.metadata_max_bytes` bounds."""
     return len(pack([name, properties, tags]))
 
 
@@ -73,7 +76,7 @@ def _check_formats_match(attributes: Mapping[str, Any]) -> None:
 
 
 def check_string(name: str, value: Any, chars: int) -> None:
-    """Raises BadRequest unless `value` is None or a string of at most `chars` characters without U+0000."""
+    """Check that `value` is None or a string of at most `chars` characters without U+0000. Raises BadRequest."""
     _check_length(name, value, chars)
     if "\x00" in (value or ""):  # the registry would refuse the write after it was acknowledged here
         raise BadRequest(f"{name} contains the character U+0000: remove it")
@@ -85,7 +88,10 @@ def _check_length(name: str, value: Any, chars: int) -> None:
 
 
 def check_narrow(attributes: Mapping[str, Any], properties: Mapping[str, str], tags: list[str]) -> None:
-    """Raises BadRequest for checked values that the registry accepts only from WIDE_LEVEL on."""
+    """Reject values that the registry accepts only from feature level `WIDE_LEVEL` on, by raising BadRequest.
+
+    The values must have passed `check_attributes`.
+    """
     if "\x00" in "".join([attributes["name"] or "", *properties, *properties.values(), *tags]):
         raise BadRequest(f"the name, a property or a tag contains the character U+0000: remove it, {OR_RAISE}")
     if "" in properties or "" in tags:
@@ -113,7 +119,7 @@ def _check_properties(properties: Mapping[str, Any], limits: Limits) -> None:
 
 
 def check_tags(tags: list[str], limits: Limits) -> None:
-    """Raises BadRequest or BodyTooLarge."""
+    """Check the number and the length of an image's tags. Raises BodyTooLarge or BadRequest."""
     if len(tags) > limits.tags_max:
         raise BodyTooLarge(f"an image can have at most {limits.tags_max} tags")
     for tag in tags:
@@ -131,8 +137,11 @@ def check_within(
     *,
     hides: bool,
 ) -> None:
-    """As `check_attributes`, but what was above a limit `before` only must not grow. With `hides`, a quarter of the
-    room is kept for hidden properties."""
+    """Validate an image's metadata, and let it exceed a size limit as far as it already did `before` the update.
+
+    With `hides`, a quarter of the allowed properties and bytes is reserved for properties that the client may not read.
+    Raises BadRequest or BodyTooLarge.
+    """
     if hides:
         limits = replace(
             limits, properties_max=limits.properties_max * 3 // 4, metadata_max_bytes=limits.metadata_max_bytes * 3 // 4
@@ -146,7 +155,7 @@ def check_within(
 
 
 def _widened(limits: Limits, image: Image) -> Limits:
-    """Limits that `image` just meets. A client with higher ones may have written it."""
+    """Return `limits`, raised just enough for `image`, which a client with higher limits may have written."""
     size = metadata_bytes(image["name"], image["properties"], image["tags"])
     values = [len(value.encode()) for value in image["properties"].values()]
     return replace(
@@ -159,7 +168,7 @@ def _widened(limits: Limits, image: Image) -> Limits:
 
 
 def narrowed(limits: Limits) -> Limits:
-    """The limits below WIDE_LEVEL."""
+    """Return `limits`, lowered to what the registry accepts below feature level `WIDE_LEVEL`."""
     return replace(
         limits,
         properties_max=min(limits.properties_max, ITEMS_MAX),

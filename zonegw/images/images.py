@@ -59,7 +59,7 @@ is_uuid = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").ful
 
 
 class Registry(Protocol):
-    """What images need of the registry link."""
+    """The part of the registry link that writes to images need."""
 
     def available(self) -> bool: ...
 
@@ -69,7 +69,7 @@ class Registry(Protocol):
 
 
 class DataLifecycle(Protocol):
-    """What happens to image data when their image is deleted; both are called in the transaction of the delete."""
+    """The hooks that keep image data consistent with this zone's writes. Each runs in the transaction of the write."""
 
     def delete_acknowledged(self, txn: Txn, uuid: str) -> None: ...
 
@@ -82,8 +82,11 @@ class DataLifecycle(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """The client of a use case and its request ID. With `wait_s`, a write waits that long for the registry's answer;
-    without it, one to an image of this zone is acknowledged by the zone."""
+    """The context of a client's request: the client's identity, the request ID, and whether to wait for the registry.
+
+    With `wait_s`, a write waits at most that long for the registry's response. Without it, the zone itself acknowledges
+    writes to its own images.
+    """
 
     who: Identity
     request_id: str | None = None
@@ -92,7 +95,10 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """An update. `set` and `unset` name attributes, `tags` and `properties.NAME`; members are named by project."""
+    """The changes that one update makes to an image.
+
+    `set` and `unset` name attributes, `tags` and `properties.NAME`. Members are identified by their project ID.
+    """
 
     set: dict[str, Any] = field(default_factory=dict)
     unset: list[str] = field(default_factory=list)
@@ -147,7 +153,7 @@ class Images:
     # Reads.
 
     def show(self, who: Identity, uuid: str) -> Image:
-        """The image as `who` sees it. Raises NotFound, also if `who` may not see it, and Forbidden."""
+        """Return the image as the client `who` sees it. Raises Forbidden, or NotFound if it is missing or invisible."""
         try:
             image = self.find_bootable(who, uuid)
         except NotFound:
@@ -160,20 +166,29 @@ class Images:
         return self.readable(who, image)
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """As `find_committed`, but a predecessor is marked as such, and is found after its delete."""
+        """Return the image from the committed view, preferring its form as a predecessor if it is one.
+
+        A predecessor is an earlier build of a public image that stands in until the new build's data arrive. It is
+        marked as such, and is found even after its deletion.
+        """
         return (self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None) or self.find_committed(who, uuid)
 
     def lists(self, who: Identity, image: Image) -> bool:
-        """Whether lists for `who` contain the image."""
+        """Return whether visibility and policy allow the image to appear in lists for `who`."""
         return visibility.may_see(who, image) and self.policy.allows("get_image", who, image)
 
     def find(self, txn: Txn, who: Identity, uuid: str) -> Image:
-        """The image with all of its properties, for a use case of `who`. Raises NotFound, and Unavailable as long as
-        this zone knows no images."""
+        """Return the image for a write by `who`, including the properties that `who` may not read.
+
+        Raises NotFound, or Unavailable if this zone has not received the catalogue yet.
+        """
         return self.activity.present(txn, self._visible(txn, who, uuid))
 
     def find_committed(self, who: Identity, uuid: str) -> Image:
-        """The same as clients see it, for a use case that only reads."""
+        """Return the image from the committed view, with all its properties, for a use case that only reads.
+
+        Raises NotFound, or Unavailable if this zone has not received the catalogue yet.
+        """
         return self.present(self._visible(self.store.committed(), who, uuid))
 
     def _visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
@@ -190,7 +205,7 @@ class Images:
             raise Unavailable("this zone has not received the images from the registry yet")
 
     def show_numbered(self, who: Identity, number: int) -> Image:
-        """The image with this number. Raises what `show` does."""
+        """Return the image with this image number as `who` sees it. Raises the same errors as `show`."""
         txn = self.store.committed()
         image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
         if image is None:
@@ -200,7 +215,7 @@ class Images:
         return self.show(who, image["uuid"])
 
     def readable(self, who: Identity, image: Image) -> Image:
-        """The image without the properties that `who` may not read."""
+        """Return the image without the properties that `who` may not read."""
         properties = self.protections.readable(who, image["properties"])
         return image if properties is image["properties"] else image | {"properties": properties}
 
@@ -213,8 +228,10 @@ class Images:
         return self.certificate_ids.query(self.projects.query(pairs))
 
     def present(self, image: Image) -> Image:
-        """An image that was just read from the committed view, with the status and attributes of its upload or
-        import."""
+        """Return the image with the status and attributes of its upload or import.
+
+        `image` must just have been read from the committed view.
+        """
         return self.activity.present_committed(image)
 
     # Create.
@@ -240,7 +257,10 @@ class Images:
     def check_create(
         self, who: Identity, attributes: dict[str, Any], properties: dict[str, str], tags: list[str]
     ) -> Attributes:
-        """The attributes of a new image, with defaults for missing ones. Raises what a create of it would."""
+        """Validate and authorize the creation of an image, and return its attributes with defaults filled in.
+
+        Raises BadRequest, BodyTooLarge or Forbidden.
+        """
         complete = {**DEFAULTS, "owner": who.project} | attributes
         self._check_attributes(who, complete, properties, tags)
         checked = cast("Attributes", complete)
@@ -248,7 +268,7 @@ class Images:
         return checked
 
     def check_disk_format(self, name: str | None) -> None:
-        """Raises BadRequest if this zone takes no new data of the format."""
+        """Check that this zone accepts new data in the disk format `name`. Raises BadRequest."""
         if name is not None and self._disk_formats and name not in self._disk_formats:
             raise BadRequest(f"Invalid value {name!r:.80} for disk_format: use one of {', '.join(self._disk_formats)}")
 
@@ -264,7 +284,10 @@ class Images:
         numbered: bool = False,
         like: Image | None = None,
     ) -> Image:
-        """Queue the create of an image that was checked; returns the image. `like` is the one that it replaces."""
+        """Queue the creation of an image whose metadata are already validated, and return the image.
+
+        `like` is an image that the new one replaces. The new image keeps its creation time.
+        """
         if self.catalogue.is_used(txn, uuid):
             raise Conflict(f"Image ID {uuid} already exists!")
         self.quotas.check_create(txn, attributes["owner"])
@@ -306,12 +329,15 @@ class Images:
         return image
 
     def check_numbers(self, txn: Txn) -> None:
-        """Raises Unavailable while this zone has no free image number."""
+        """Check that this zone has a free image number. Raises Unavailable."""
         if not self.ids.on_hand(txn):
             raise Unavailable("this zone has no image numbers left: try again when it has reached the registry")
 
     def _may_create(self, who: Identity, attributes: Attributes, properties: dict[str, str], asked: Visibility) -> None:
-        """`asked` is the visibility that the policy sees: in Glance, `private` if the client names none."""
+        """Check that `who` may create an image with these attributes and properties. Raises Forbidden.
+
+        `asked` is the visibility that the policy sees. As in Glance, it is `private` if the client gives none.
+        """
         image: Access = {"owner": attributes["owner"], "visibility": attributes["visibility"], "members": {}}
         if image["owner"] != who.project and not who.is_admin:
             raise Forbidden(f"You are not permitted to create images owned by '{image['owner']}'")
@@ -322,7 +348,7 @@ class Images:
         self._check_protected(who, (), properties, ())
 
     def _may_publish(self, who: Identity, image: Access, wanted: Visibility) -> None:
-        """Whether `who` may give the image this visibility."""
+        """Raise Forbidden if `wanted` is `public` or `community` and the policy doesn't let `who` set it."""
         if wanted == "public":
             self.policy.require("publicize_image", who, image, "You are not authorized to publicize images")
         elif wanted == "community":
@@ -338,7 +364,7 @@ class Images:
     # Update and delete.
 
     async def update(self, request: Request, uuid: str, changes: Changes) -> Image:
-        """Update the image; without changes this only reads it."""
+        """Validate and apply `changes`, and return the updated image. Empty changes write nothing."""
         image = self.writable(self.store.read(), request.who, uuid)
         if not changes:
             await self.store.durable()
@@ -347,7 +373,9 @@ class Images:
         return self.show_written(request.who, await self.change(request, uuid, changes, "modify_image"))
 
     async def change(self, request: Request, uuid: str, changes: Changes, action: str) -> Image:
-        """Apply changes that were checked, if the client may do `action` with the image; returns it as `written`."""
+        """Apply already validated changes if the client may perform `action`, and return the image as it was
+        written.
+        """
         with self.store.transaction(grows=True) as txn:
             image = self.writable(txn, request.who, uuid, action)
             position = self.append_update(txn, request, image, changes)
@@ -356,19 +384,25 @@ class Images:
         return written
 
     def written(self, txn: Txn, image: Image) -> Image:
-        """The image as this transaction leaves it."""
+        """Return the image with the changes made in `txn`, or `image` itself if the catalogue no longer has it."""
         return self.catalogue.get(txn, image["uuid"]) or image
 
     def show_written(self, who: Identity, written: Image) -> Image:
-        """The answer to a write: the image as it is now, or as it was `written` if it has been deleted or hidden since.
-        A refusal would deny a write that has taken effect."""
+        """Return the image for the response to a write: its current state, or `written` if it is now deleted or
+        invisible.
+
+        An error response would wrongly suggest that the write had failed.
+        """
         try:
             return self.show(who, written["uuid"])
         except (NotFound, Unavailable):
             return self.readable(who, self.present(written))
 
     def check_update(self, who: Identity, image: Image, changes: Changes) -> Image:
-        """The image with its new attributes. Raises BadRequest, Forbidden if the client may not change it so."""
+        """Validate and authorize an update, and return the image with its new attributes.
+
+        Raises BadRequest, BodyTooLarge or Forbidden.
+        """
         values = changes.set
         after = cast("Image", {**image, **{name: value for name, value in values.items() if name in DEFAULTS}})
         _check_formats_kept(image, after)
@@ -395,8 +429,11 @@ class Images:
         tags: list[str],
         before: Image | None = None,
     ) -> None:
-        """Check what `who` sees and sets of an image. Room is kept for properties that are hidden from this client:
-        their number and size must not show in refusals. What was above a limit `before` an update must not grow."""
+        """Validate the metadata that `who` can see and set against the limits of the zone and of the feature level.
+
+        Part of the limits is reserved for properties that are hidden from this client, so that errors don't reveal
+        their number and size. Metadata that exceeded a limit `before` an update may stay, but must not grow.
+        """
         hides = not self.protections.reads_all(who)
         check_within(self.limits, attributes, properties, tags, before, self._formats, hides=hides)
         if not self.is_wide(self.store.read()):
@@ -408,6 +445,7 @@ class Images:
 
     @staticmethod
     def is_wide(txn: Txn) -> bool:
+        """Return whether the feature level allows the larger and less restricted metadata of `WIDE_LEVEL`."""
         return level.in_force(txn) >= WIDE_LEVEL
 
     async def activate(self, request: Request, uuid: str, *, active: bool) -> None:
@@ -456,9 +494,12 @@ class Images:
         conditional: bool = True,
         undeleted: Undeleted | None = None,
     ) -> int:
-        """Queue an update and return its position. `conditional` has the registry refuse it if another client has
-        changed the same attributes. `remove_locations` are keys. Raises BodyTooLarge if the image would outgrow what
-        the registry accepts. This zone's prefetched copy changes without the queue, at position 0."""
+        """Queue an update of the image, and return its position in the write queue.
+
+        With `conditional`, the registry refuses the update if another client has changed the same attributes.
+        `remove_locations` holds data keys. A change of only this zone's prefetched copy bypasses the queue, and returns
+        0. Raises BodyTooLarge if the image would grow larger than the registry accepts.
+        """
         own = prefetched.in_zone(image, self.zone) if remove_locations else None
         if any("prefetched" in at for at in add_locations) or (own and own["key"] in remove_locations):
             self._data.prefetched_changed(txn, image, next(iter(add_locations), None))
@@ -487,7 +528,8 @@ class Images:
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "
                 "on (limits.image_writes_max): try again later"
             )
-        if not add_locations and not remove_locations:  # these are small, and work in a full store, as deletes do
+        # Changes of locations are small. Like deletes, they must work even if the database is full.
+        if not add_locations and not remove_locations:
             self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
         owners.record(txn, image["uuid"], (location for location in add_locations if location["zone"] == self.zone))
         if add_locations:
@@ -495,7 +537,10 @@ class Images:
         return self._append(txn, request, image["uuid"], command)
 
     def append_hashes(self, txn: Txn, image: Image, measured: Location) -> None:
-        """Queue the hashes that the image and one of its locations lack. That conflicts with no other zone's write."""
+        """Queue an update that adds the hashes in `measured` to that location, and to the image if it lacks them.
+
+        This update never conflicts with another zone's write.
+        """
         self._check_own_create(txn, image)
         request = Request(Identity("zonegw", "", frozenset()))
         values = {} if image["checksum"] else {"checksum": measured["md5"]}
@@ -513,15 +558,18 @@ class Images:
         self._append(txn, request, image["uuid"], command, image["updated_at"])
 
     async def delete(self, request: Request, uuid: str) -> None:
-        """Delete the image. Its data are removed once the registry has deleted it, since it may refuse to. While the
-        registry is away, an image that it never had is withdrawn instead, and its data are removed at once."""
+        """Delete the image. Its data are removed only after the registry has confirmed, because it may refuse.
+
+        If the registry is unreachable and has never received the image, the image's pending writes are withdrawn from
+        the queue instead, and its data need no confirmation.
+        """
         with self.store.transaction() as txn:
             image = self.writable(txn, request.who, uuid, "delete_image")
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
             is_rotated = rotation.deleted(txn, self.catalogue, image)
             has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
-            # The registry must hear that a server's last backup is given up, or its last copy would stay.
+            # The registry must learn that a server's last backup was deleted on purpose, or its last copy would stay.
             ends_server = (
                 has_servers and not is_rotated and image["status"] == "active" and recovery_points.names_server(image)
             )
@@ -546,14 +594,18 @@ class Images:
             await self.settle(image, position, request)
 
     def _withdraw(self, txn: Txn, uuid: str) -> bool:
-        """Remove the create of an image and all later writes to it from the queue, if none of them was ever sent. That
-        is certain only for writes of this process: the database may be an older copy."""
+        """Remove all pending writes of a new image from the queue if none was ever sent, and return whether that was
+        done.
+
+        Only writes of this process are certain to be unsent, because the database may have been restored from an older
+        copy.
+        """
         create = self.catalogue.pending_create(txn, uuid)
         if create is None or create["position"] <= self._earlier or self.catalogue.registered(txn, uuid) is not None:
             return False
         most = self.limits.park_batch_max
         positions = self.catalogue.pending_positions(txn, uuid, 0, most + 1)
-        # The registry must hear of an undeleted copy, to give it its delay.
+        # The registry must learn of an undeleted copy, so that it gives the copy its retention period.
         if any((write := self.queue.get(txn, at)) and "undeleted" in write.command for at in positions):
             return False
         if len(positions) > most or not self.queue.withdraw(txn, positions):
@@ -564,12 +616,14 @@ class Images:
 
     @property
     def is_connected(self) -> bool:
-        """Whether writes that need the registry's answer can be tried."""
+        """Whether the registry link is up, so that writes that need the registry's response can be tried."""
         return self._registry.available()
 
     def writable(self, txn: Txn, who: Identity, uuid: str, action: str = "modify_image") -> Image:
-        """The image, if `who` may do `action` with it and this zone can change it now. Raises NotFound, Forbidden,
-        Conflict, Degraded."""
+        """Return the image after checking that `who` may perform `action` on it and that this zone can change it now.
+
+        Raises NotFound, Forbidden, Conflict or Degraded.
+        """
         image = self.find(txn, who, uuid)
         self.policy.require(action, who, image)
         require_owner(action, who, image)
@@ -577,7 +631,7 @@ class Images:
         return image
 
     def check_changeable(self, txn: Txn, image: Image) -> None:
-        """Raises Conflict or Degraded if this zone can't change the image now, whoever asks."""
+        """Check that this zone can change the image now, regardless of the client. Raises Conflict or Degraded."""
         self._check_own_create(txn, image)
         if "unregistered" in image:
             raise Degraded("the registry was restored, and has yet to learn of this image: until then it is read-only")
@@ -587,12 +641,15 @@ class Images:
 
     @staticmethod
     def check_same(before: Image, image: Image) -> None:
-        """Raises Conflict if another image has got the UUID since the client began to send data."""
+        """Raise Conflict if a different image has taken over the UUID since the upload to image `before` began."""
         if not overlay.same_create(before, image):
             raise Conflict(f"image {image['uuid']} is another one than at the beginning of the upload")
 
     def _check_own_create(self, txn: Txn, image: Image) -> None:
-        """Writes to an image follow its create. They must not follow that of another image with the same UUID."""
+        """Raise Conflict if this zone still holds the create of a different image with the same UUID.
+
+        Queued writes depend on their image's create, and must not be attached to that of the other image.
+        """
         if self.catalogue.has_namesake(txn, image["uuid"]):
             raise Conflict(
                 f"another image with ID {image['uuid']} was created in this zone and refused by the registry: its "
@@ -600,7 +657,9 @@ class Images:
             )
 
     def _append(self, txn: Txn, request: Request, uuid: str, command: Command, time_us: int = 0) -> int:
-        """Queue a write to an existing image; if the image's create is parked, park the write too."""
+        """Queue a write to an existing image, and return its position. If the image's create is parked, park the write
+        too.
+        """
         create = self.catalogue.pending_create(txn, uuid)
         is_parked = create is not None and create["state"] == "parked"
         if create is not None and is_parked:
@@ -626,8 +685,11 @@ class Images:
             self.events.image_changed(txn, before, after, self.queue.highest_position(txn) if awaits else 0)
 
     async def settle(self, image: Image, position: int, request: Request | None = None) -> None:
-        """Wait until the write at `position` is acknowledged: by this zone's disk, or by the registry if the image
-        belongs to another zone or the client waits for that. Raises the registry's refusal."""
+        """Wait until the write at queue position `position` can be acknowledged to the client.
+
+        The write must be on this zone's disk. If the image belongs to another zone or the request has `wait_s`, the
+        registry must have accepted it too; a refusal is raised.
+        """
         await self.store.durable()
         wait_s = None if request is None else request.wait_s
         if position and (wait_s is not None or image["home_zone"] != self.zone):
@@ -635,8 +697,11 @@ class Images:
             await self.store.durable()
 
     async def settle_again(self, image: Image, position: int, keys: list[str], request: Request | None = None) -> None:
-        """The same for a repeated step, whose write adds locations with these `keys`. An earlier leader may have had
-        the registry's refusal, and dropped the write."""
+        """Wait until the write of a retried step, which adds the locations with these `keys`, can be acknowledged.
+
+        An earlier leader may have received the registry's refusal and dropped the write. So this raises OutcomeUnknown
+        if the registry had to confirm the write and the image lacks any of the keys.
+        """
         await self.settle(image, position, request)
         now = self.catalogue.get(self.store.read(), image["uuid"])
         is_decided = image["home_zone"] != self.zone or (request is not None and request.wait_s is not None)
@@ -654,7 +719,10 @@ class Images:
 
 
 def _check_formats_kept(image: Image, after: Image) -> None:
-    """The data were inspected for the formats that the image had when they were uploaded."""
+    """Raise Forbidden if an update changes a format of an image whose status is not `queued` or `uploading`.
+
+    The data were inspected for the formats that the image had when they were uploaded.
+    """
     for name in ("disk_format", "container_format"):
         if after[name] != image[name] and image["status"] not in ("queued", "uploading"):
             raise Forbidden(f"Attribute '{name}' can be changed only while the image is queued")

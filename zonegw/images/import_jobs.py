@@ -23,9 +23,12 @@ HOUR_US = 3_600_000_000
 
 @dataclass(slots=True)
 class Job:
-    """One import, in the name of the client that started it. `stores` still lack the data, `placed` are locations that
-    the image does not own yet, `owned` counts those that it owns; inspection found the data to have the formats and
-    `virtual_size`."""
+    """The state of one image import, which runs on behalf of the client that started it.
+
+    `stores` are the target stores that still lack the data. `placed` are locations that were written but not yet added
+    to the image, and `owned` counts the added ones. The formats and `virtual_size` come from the inspection of the
+    data.
+    """
 
     id: str
     uuid: str
@@ -50,17 +53,18 @@ class Job:
     starts: int = 0
     # Digest that the client announced.
     sha512: str | None = None
-    # All that the policy may ask about the client; earlier releases kept user, project and roles only.
+    # The client's full identity, for policy checks. Earlier releases stored only user, project and roles.
     identity: Identity | None = None
     # The process that runs the job, and the number of its last step.
     holder: str = ""
     steps: int = 0
-    # Of the last write that gave data to the image: its position in the queue, and the keys.
+    # The queue position and the data keys of the last write that added locations to the image.
     position: int = 0
     registered: list[str] = field(default_factory=list)
-    # What the holder is doing, for the client.
+    # A description of the job's current work, which the client sees.
     progress: str = ""
-    # For a signed image, until the job ends. The certificate was read during the client's request.
+    # What is needed to verify a signed image; kept until the job ends. The certificate was read during the client's
+    # request.
     signature_check: SignatureCheck | None = None
 
     @property
@@ -73,7 +77,10 @@ class Job:
 
 
 class ImportJobs:
-    """`imports` by job ID. Use cases see a change at once; clients see copies that change with the commit."""
+    """The zone's import jobs, stored in the table `imports` by job ID and cached in memory.
+
+    Use cases that write see a change at once. Clients see separate copies of the jobs, which change at the commit.
+    """
 
     def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
         self._on_status: Callable[[Txn, Job], None] | None = None
@@ -99,33 +106,33 @@ class ImportJobs:
         return {job.holder for job in self.unfinished()}
 
     def pass_on(self, txn: Txn, holder: str, heir: str) -> None:
-        """Another process runs the jobs of this holder from now on."""
+        """Reassign the unfinished jobs of the process `holder` to the process `heir`."""
         for job in self.unfinished():
             if job.holder == holder:
                 self.save(txn, job, holder=heir)
 
     def latest(self, uuid: str) -> Job | None:
-        """The newest job of an image."""
+        """Return the newest job of the image, including uncommitted changes."""
         return self._latest.get(uuid)
 
     def is_busy(self, uuid: str) -> bool:
-        """Whether an import of the image is not finished."""
+        """Return whether the image has an unfinished import."""
         job = self._latest.get(uuid)
         return job is not None and not job.done
 
     def latest_committed(self, uuid: str) -> Job | None:
-        """The newest job of an image, for clients."""
+        """Return the newest job of the image as of the last commit, as clients see it."""
         return self._latest_committed.get(uuid)
 
     def committed(self) -> list[Job]:
-        """All jobs for clients, oldest first."""
+        """Return all jobs as of the last commit, oldest first."""
         return list(self._committed.values())
 
     def unfinished(self) -> list[Job]:
         return [job for job in self._jobs.values() if not job.done]
 
     def cancel(self, uuid: str) -> None:
-        """The image is deleted: its import ends at the next check of `is_cancelled`."""
+        """Mark the unfinished import of a deleted image as cancelled. It ends at its next check of `is_cancelled`."""
         job = self._latest.get(uuid)
         if job is not None and not job.done:
             self._cancelled.add(job.id)
@@ -134,7 +141,7 @@ class ImportJobs:
         return job.id in self._cancelled
 
     def save(self, txn: Txn, job: Job, **changes: Any) -> None:
-        """Change a job and write its row. If there is no room for the row, the job stays as it was."""
+        """Apply `changes` to the job and write its row. If the database is full, the job stays unchanged."""
         row = {name: getattr(job, name) for name in Job.__slots__} | changes
         txn.put_row("imports", UUID(job.id).bytes, row | {"identity": msgspec.to_builtins(job.identity)})
         if self._on_status and (job.id not in self._jobs or row["status"] != job.status):
@@ -147,7 +154,7 @@ class ImportJobs:
             self._cancelled.discard(job.id)
 
     def follow(self, txn: Txn, key: bytes) -> None:
-        """Another gateway of the group has changed this row."""
+        """Reload a job into memory after another gateway of the group has changed or deleted its row."""
         row = txn.row("imports", key)
         known = self._jobs.get(str(UUID(bytes=key)))
         if row is not None:

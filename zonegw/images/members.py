@@ -1,6 +1,6 @@
 """Members: the projects that an image is shared with.
 
-Changes of members are updates of the image, so they work while the registry is away. They have an effect while the
+Changes of members are updates of the image, so they work during a partition. Members have an effect while the
 visibility is `shared`. The Images API v2 refuses them for other images; v1 creates every image that is not public as a
 shared one, and lets clients prepare the members of a public one.
 """
@@ -18,21 +18,24 @@ from zonegw.records import Image, Member, MemberChange
 
 
 class SharedMember(Member):
-    """A member with the project and the image that it belongs to."""
+    """An image's member record, together with the member's project ID and the image's ID."""
 
     member_id: str
     image_id: str
 
 
 class Members:
-    """Use cases. A member sees only itself, the owner of the image and administrators all members."""
+    """The use cases that list and change the projects with which an image is shared.
+
+    A member sees only its own entry. The image's owner and administrators see all members.
+    """
 
     def __init__(self, images: Images, *, shared_only: bool) -> None:
         self._images = images
         self._shared_only = shared_only
 
     async def of(self, who: Identity, uuid: str) -> list[SharedMember]:
-        """The members that `who` may see, sorted by project."""
+        """Return the image's members that `who` may see, sorted by project ID."""
         image = await self._shown(who, uuid, "get_members")
         if not self._images.policy.allows("get_member", who, image):
             return []
@@ -57,7 +60,9 @@ class Members:
         return _member(await self._images.change(request, uuid, changes, "add_member"), project)
 
     async def answer(self, request: Request, uuid: str, project: str, status: str) -> SharedMember:
-        """Set the status of a member, as the member itself."""
+        """Set the status with which `project` accepts or rejects a shared image. Only it or an administrator may do
+        so.
+        """
         if status not in visibility.MEMBER_STATUSES:
             raise BadRequest(f"status must be one of {', '.join(visibility.MEMBER_STATUSES)}, not {status!r:.60}")
         image = self._shareable(request, uuid, "modify_member")
@@ -103,8 +108,11 @@ class Members:
         return None
 
     async def shared_with(self, who: Identity, project: str) -> list[tuple[int, bool]]:
-        """(image number, can_share) of images shared with a project, whatever its status, newest first; at most
-        `page_images_max`. Raises Forbidden if `who` is neither in the project nor an administrator."""
+        """Return (image number, can_share) for the images shared with `project`, whatever its member status.
+
+        The result has at most `page_images_max` images, newest first. Raises Forbidden if `who` is neither in the
+        project nor an administrator.
+        """
         if project != who.project and not who.is_admin:
             raise Forbidden("Only members of the project can list what is shared with it")
         found: list[tuple[int, bool]] = []
@@ -125,7 +133,10 @@ class Members:
         turn: Turn,
         found: list[tuple[int, bool]],
     ) -> bytes | None:
-        """Add to `found` for one turn; returns after which place the next one goes on."""
+        """Append the images shared with `project` to `found` until the time slice `turn` ends.
+
+        Returns the index position after which to continue, or None if the list is complete.
+        """
         txn = self._images.store.committed()
         for place, uuid in self._images.catalogue.walk(txn, scopes, "created_at", reverse=True, after=after):
             image = self._images.catalogue.get(txn, uuid)

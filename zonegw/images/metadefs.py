@@ -30,7 +30,7 @@ from zonegw.records import Access, Metadef, Position, Visibility
 
 Document = dict[str, Any]
 Edit = Callable[[Document], None]
-"""Changes the definition of a namespace in place."""
+"""A function that changes the definition of a namespace in place."""
 
 # How often a write is tried while others change the same namespace.
 ATTEMPTS_MAX = 5
@@ -43,7 +43,7 @@ _ADDING = {
 
 
 class Registry(Protocol):
-    """The registry's metadata definitions."""
+    """The part of the registry link that reads and writes metadata definitions."""
 
     @property
     def up(self) -> bool: ...
@@ -54,7 +54,10 @@ class Registry(Protocol):
 
 
 class Metadefs:
-    """`reached` waits until the feed has brought a position."""
+    """The use cases that read and change namespaces of metadata definitions.
+
+    `reached(position)` waits until the changefeed has delivered that position.
+    """
 
     def __init__(
         self,
@@ -76,7 +79,7 @@ class Metadefs:
     # Reads.
 
     async def visible(self, who: Identity) -> list[Metadef]:
-        """The namespaces that `who` sees, by name."""
+        """Return the namespaces that `who` may see, sorted by name."""
         async with self._turns.listing(who.project):
             rows = self._store.committed
             names = metadefs.names(self._store.committed())
@@ -84,14 +87,19 @@ class Metadefs:
         return [metadef for metadef in found if metadef is not None and self._sees(who, metadef)]
 
     def show(self, who: Identity, namespace: str, *actions: str) -> Metadef:
-        """A namespace, if `who` may do all `actions` with it. Raises NotFound, Forbidden."""
+        """Return the namespace after checking that `who` may perform all `actions` on it. Raises NotFound or
+        Forbidden.
+        """
         return self._allowed(who, namespace, metadefs.get(self._store.committed(), namespace), actions)
 
     def allows(self, who: Identity, metadef: Metadef, action: str) -> bool:
         return self.policy.allows(action, who, _access(metadef))
 
     def _sees(self, who: Identity, metadef: Metadef) -> bool:
-        """A private namespace is for its owner and administrators, whatever the policy allows."""
+        """Return whether `who` may see the namespace.
+
+        A private namespace is visible only to its owner and to administrators, even if the policy allows more.
+        """
         access = _access(metadef)
         is_shown = access["visibility"] == "public" or access["owner"] == who.project or who.is_admin
         return is_shown and self.policy.allows("get_metadef_namespace", who, access)
@@ -106,7 +114,7 @@ class Metadefs:
     # Writes.
 
     async def create(self, who: Identity, namespace: str, definition: Document) -> Metadef:
-        """Raises Forbidden, and Conflict if the namespace exists."""
+        """Create a namespace and return it. Raises Forbidden, or Conflict if the namespace exists."""
         self.policy.require("add_metadef_namespace", who)
         for part, action in _ADDING.items():
             if definition.get(part):
@@ -116,7 +124,10 @@ class Metadefs:
         return await self._write(namespace, None, definition)
 
     async def change(self, who: Identity, namespace: str, action: str, edit: Edit) -> Metadef:
-        """Change a namespace as `edit` does; returns the new one. Raises NotFound, Forbidden, what `edit` raises."""
+        """Apply `edit` to a namespace's definition, and return the new namespace. Retry after concurrent changes.
+
+        Raises NotFound, Forbidden, any error of `edit`, or Conflict after `ATTEMPTS_MAX` attempts.
+        """
         for _ in range(ATTEMPTS_MAX):
             before = await self._writable(who, namespace, action)
             definition = copy.deepcopy(before["definition"])
@@ -139,7 +150,7 @@ class Metadefs:
         return metadef
 
     async def _latest(self, namespace: str) -> Metadef | None:
-        """The namespace as the registry has it."""
+        """Read the current namespace from the registry; return None if it doesn't exist."""
         self._check_link()
         try:
             return await self._registry.metadef(namespace)
@@ -155,7 +166,10 @@ class Metadefs:
     async def _write(
         self, namespace: str, before: Metadef | None, definition: Document | None, action: str = ""
     ) -> Metadef:
-        """Replace `before`, or delete it with None, and wait a little until readers see it. Raises Overtaken."""
+        """Write the namespace's new `definition` to the registry, and wait briefly until this zone's readers see it.
+
+        A `definition` of None deletes the namespace. Raises Overtaken if the registry's version is no longer `before`.
+        """
         self._check_link()
         try:
             revision = await self._registry.set_metadef(namespace, definition, before["revision"] if before else 0)
@@ -196,11 +210,11 @@ def _access(metadef: Metadef) -> Access:
     return {"owner": definition.get("owner"), "visibility": visibility, "members": {}}
 
 
-# The parts of a namespace: objects, properties, tags, resource types. Each has a name of its own among its kind.
+# The parts of a namespace are its objects, properties, tags and resource types. Names are unique within a part.
 
 
 def items(definition: Document, part: str) -> list[Document]:
-    """The items of a part, each with its `name`."""
+    """Return the items in one part of a namespace, such as its `objects` or `tags`. Each item includes its `name`."""
     if part == "properties":
         return [{**schema, "name": name} for name, schema in definition.get(part, {}).items()]
     found: list[Document] = definition.get(part, [])
@@ -208,7 +222,7 @@ def items(definition: Document, part: str) -> list[Document]:
 
 
 def item(definition: Document, part: str, name: str) -> Document:
-    """Raises NotFound."""
+    """Return the item called `name` in one part of a namespace, such as its `objects`. Raises NotFound."""
     for one in items(definition, part):
         if one["name"] == name:
             return one
@@ -216,25 +230,28 @@ def item(definition: Document, part: str, name: str) -> Document:
 
 
 def add(definition: Document, part: str, new: list[Document]) -> None:
-    """Raises Conflict for a name that is there already."""
+    """Add items to one part of a namespace, such as its `objects`. Raises Conflict if a name is already in use."""
     _set(definition, part, [*items(definition, part), *new])
 
 
 def replace(definition: Document, part: str, name: str, new: Document) -> None:
-    """`new` may have another name. Raises NotFound, Conflict."""
+    """Replace the namespace's item called `name` by `new`, which may have another name. Raises NotFound or Conflict."""
     old = item(definition, part, name)
     _set(definition, part, [new if one == old else one for one in items(definition, part)])
 
 
 def remove(definition: Document, part: str, name: str | None = None) -> None:
-    """Remove one item, or all of them. Raises NotFound, and Forbidden if the namespace is protected."""
+    """Remove the item called `name` from one part of a namespace, or all items of that part if `name` is None.
+
+    Raises NotFound, or Forbidden if the namespace is protected.
+    """
     check_unprotected(definition)
     gone = None if name is None else item(definition, part, name)
     _set(definition, part, [one for one in items(definition, part) if gone is not None and one != gone])
 
 
 def check_unprotected(definition: Document) -> None:
-    """Raises Forbidden."""
+    """Raise Forbidden if the namespace is protected against deletion."""
     if definition.get("protected"):
         raise Forbidden("The namespace is protected: neither it nor what is in it can be deleted")
 

@@ -1,8 +1,9 @@
-"""Lists: one page of the images that a client may see.
+"""Reads one page of the list of images that a client may see.
 
-The indexes of the catalogue give candidates in order. A page ends when it is full or `list_scan_max` rows were read,
-and says where the next one starts. After each chunk of rows other requests can run, so each chunk is read from a new
-view of the catalogue.
+The catalogue's indexes yield candidates in order. A page ends when it is full or `list_scan_max` rows were read, and
+has a marker for the next page. Other requests can run after each batch of rows, so each batch is read from a new view
+of the catalogue. An image's *place* is its position in an index. A *scope* is a section of an index, such as the public
+images or those of one owner.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -22,9 +23,10 @@ from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.turns import Turn
 from zonegw.records import Image
 
-# Appended to a value: sorts after every place with this value, since creation time and UUID are shorter.
+# A suffix for a sort value. The result sorts after every place with this value, because the creation time and UUID in a
+# place are shorter.
 _AFTER_ALL = b"\xff" * 25
-# Images that are read from one view before they are looked at.
+# How many images are read from one view of the catalogue before they are filtered.
 _READ_AHEAD = 32
 _READS_MAX = 3
 _TOO_FEW = "too few images match: filter by name or owner, or sort by another key"
@@ -32,8 +34,11 @@ _TOO_FEW = "too few images match: filter by name or owner, or sort by another ke
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Images in order. `next_marker` is None after the last image; `end` is its place, if the page was read from an
-    index in its order. `size` is about the bytes of the images."""
+    """One page of an image list, in the requested order.
+
+    `next_marker` is None on the last page. `end` is the index position at which the page ended, if it was read in the
+    order of an index. `size` is the approximate size of the images in bytes.
+    """
 
     images: list[Image]
     next_marker: str | None
@@ -42,12 +47,16 @@ class Page:
 
 
 async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
-    """One page, which can be shorter than the limit; call it in a block of `Turns.listing`. Raises BadRequest if the
-    marker is not an image that `who` sees, or saw until it was deleted."""
+    """Return one page of the images that match `query`. It can be shorter than the limit even if more images follow.
+
+    Call this inside `Turns.listing`. Raises BadRequest if the marker is not an image that `who` can see, or could see
+    before it was deleted.
+    """
     images.policy.require("get_images", who)
     images.require_catalogue(images.store.committed())
     if not all(images.protections.allows("read", who, name) for name, _ in query.properties):
-        # For this client no image has the property. The search is the same, so that its duration tells nothing.
+        # No image matches a property that this client may not read. The search still runs, so that its duration reveals
+        # nothing.
         query = replace(query, predicates=[*query.predicates, lambda image: False])
     if query.visibility is None:
         # Otherwise anybody could put an image of any name into an administrator's list.
@@ -55,7 +64,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         mine = lambda image: image["visibility"] != "community" or image["owner"] == project  # noqa: E731
         query = replace(query, predicates=[*query.predicates, mine])
     async with images.turns.reading(who.project) as turn:
-        # A page spans several views. A name that has moved between them would be missing, or lead to no data.
+        # A page is read from several views. If a name moves to another build in between, the page could lack the name,
+        # or show it on an image without data.
         for _ in range(_READS_MAX):
             query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
             stand_ins = images.predecessors.stand_ins(who)
@@ -69,8 +79,10 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
 
 
 async def read_full_page(images: Images, who: Identity, query: ListQuery) -> list[Image]:
-    """A page that is shorter than the limit only if it is the last one, as clients of v1 expect. Raises BadRequest if
-    this takes reading too many images."""
+    """Return a page of images that is shorter than the limit only if it is the last page, as v1 clients expect.
+
+    Raises BadRequest if too many images must be scanned, or if the page would be too large.
+    """
     found: list[Image] = []
     size = 0
     for _ in range(images.limits.list_full_scans_max):
@@ -101,7 +113,7 @@ async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) 
 
 
 def _numbered_page(images: Images, who: Identity, query: ListQuery) -> Page:
-    """The image with the number, if the query matches it."""
+    """Return a page with the image that has the number `query.number`, or an empty page if that doesn't match."""
     txn = images.store.committed()
     image = images.catalogue.by_number(txn, query.number or 0)
     found = None if image is None else _listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
@@ -109,7 +121,7 @@ def _numbered_page(images: Images, who: Identity, query: ListQuery) -> Page:
 
 
 async def _named_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
-    """A page of the images that the query names by UUID, as `openstack server list` does."""
+    """Return a page of the images that the query selects by UUID, as the queries of `openstack server list` do."""
     best = _Candidates(query, _marked(images, images.store.committed(), who, query), images.limits)
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
@@ -122,10 +134,10 @@ async def _named_page(images: Images, who: Identity, query: ListQuery, scopes: l
 
 
 def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
-    """(sort key, first value, descending) of the index in the order of the query; None if there is none.
+    """Return (sort key, value prefix, descending) for the index that has the query's order, or None if none has it.
 
-    Images with equal values are in the order of creation time and ID. So an index also serves orders by its key and
-    these two, and the one by name serves a filter by name in the order of creation.
+    An index orders images with equal values by creation time and ID, so it also serves a sort by its key followed by
+    those two. The name index also serves a filter by name in the order of creation.
     """
     keys = [key for key, _ in query.sort]
     descending = query.sort[0][1]
@@ -144,7 +156,7 @@ def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
 
 
 def scopes_for(who: Identity, query: ListQuery) -> list[bytes]:
-    """Scopes that contain every image that may be listed."""
+    """Return the scopes (sections of the catalogue's indexes) that contain every image that the query may list."""
     scopes = _scopes_here(who, query)
     return listing.of_all_zones(scopes) if query.all_zones else scopes
 
@@ -188,7 +200,7 @@ async def _walked_page(
     value: bytes,
     reverse: bool,
 ) -> Page:
-    """A page that is read from the index in its order."""
+    """Return a page by walking the index whose order is the order of the query."""
     txn = images.store.committed()
     limits = images.limits
     mark = _marked(images, txn, who, query)
@@ -217,15 +229,18 @@ async def _walked_page(
 
 
 def _is_long(found: list[Image], scanned: int, limits: Limits) -> bool:
-    """Whether a page ends because so many images were read. Some clients take an empty one for the end of the list, so
-    that an empty page goes on. Raises BadRequest if that takes too long."""
+    """Return whether a page must end early because `list_scan_max` images were scanned.
+
+    An empty page never ends early, because some clients take it for the end of the list. Raises BadRequest if the page
+    is still empty after `list_full_scans_max` times as many images.
+    """
     if not found and scanned >= limits.list_scan_max * limits.list_full_scans_max:
         raise BadRequest(_TOO_FEW)
     return bool(found) and scanned >= limits.list_scan_max
 
 
 def _size(image: Image) -> int:
-    """About what the image takes in memory and in an answer. All but properties and tags is small."""
+    """Estimate the image's size in bytes, in memory and in a response. Only properties and tags can be large."""
     properties = image["properties"]
     return 1024 + sum(map(len, [*properties, *properties.values(), *image["tags"]]))
 
@@ -241,7 +256,7 @@ def _walk(
     after: bytes | None,
     value: bytes,
 ) -> Iterator[tuple[bytes, str]]:
-    """(place, UUID) in order. The table of numbers has no scopes."""
+    """Iterate over (index position, UUID) of the candidate images in sort order. A sort by number ignores `scopes`."""
     if sort == "number":
         entries = images.catalogue.walk_numbers(txn, reverse=reverse, after=after)
     else:
@@ -256,8 +271,10 @@ def _place(image: Image, sort: ListKey) -> bytes:
 def _listed(
     images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
 ) -> Image | None:
-    """The image with its present status, if it belongs into the list. `scopes` are those of the list, if the image was
-    not found in them."""
+    """Return the image as clients see it if it belongs in the list, and otherwise None.
+
+    Pass the list's `scopes` if the image was not found by walking them, so that they are checked too.
+    """
     image = substitutes.read(images, txn, query, uuid)
     if (
         image is None
@@ -269,8 +286,11 @@ def _listed(
 
 
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
-    """A page in an order that no index has. Images are read in the order of the first key, until the page is full and
-    no further image has the same first value. Only those that can still be on the page stay in memory."""
+    """Return a page in an order that no index provides, by sorting in memory.
+
+    Images are read in the order of the first sort key, until the page is full and that key's value changes. Only images
+    that can still be on the page stay in memory.
+    """
     limits = images.limits
     (sort, _) = _first_key(query)
     mark = _marked(images, images.store.committed(), who, query)
@@ -294,7 +314,10 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
 
 
 class _Candidates:
-    """The images that can be on the page after `mark`, each as it is stored and as it is shown."""
+    """A bounded collection of the images that may belong on the page after the marker image `mark`.
+
+    Each image is kept both as it is stored, for sorting, and as the client sees it.
+    """
 
     def __init__(self, query: ListQuery, mark: Image | None, limits: Limits) -> None:
         self._query = query
@@ -310,14 +333,14 @@ class _Candidates:
         if self._mark is None or image["uuid"] != self._mark["uuid"]:
             self._images[image["uuid"]] = image, shown
             self.size += _size(image)
-        # At least two pages, so that each sort halves them.
+        # Allow at least two pages, so that each sort drops half of the candidates.
         count_max = max(self._limits.list_group_max, 2 * self._query.limit)
         size_max = max(self._limits.list_group_max_bytes, 2 * self._limits.page_max_bytes)
         if len(self._images) >= count_max or self.size >= size_max:
             await self.page(turn)
 
     async def page(self, turn: Turn) -> list[Image]:
-        """The first page of them; the others are dropped."""
+        """Sort the candidates, return the first page after the marker, and drop the other candidates."""
         known = self._images
         marks = [self._mark] if self._mark else []
         ordered = await sort_images([*marks, *(image for image, _ in known.values())], self._query.sort, turn)
@@ -335,8 +358,11 @@ class _Candidates:
 async def _by_first_key(
     images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], mark: Image | None
 ) -> AsyncIterator[tuple[Image, Image]]:
-    """The images from the first sort value of `mark` on. Each comes also with the status that it had when it was read:
-    its upload may end before the page is complete."""
+    """Yield the images in the order of the first sort key, starting at the value of the marker image `mark`.
+
+    Each item is (stored image, image as clients see it). The latter has the status at the time of reading, because an
+    upload may end before the page is complete.
+    """
     sort, reverse = _first_key(query)
     after = _before_group_of(mark, query) if mark else None
     while True:
@@ -365,16 +391,19 @@ def _first_key(query: ListQuery) -> tuple[SortKey, bool]:
 
 
 def _before_group_of(image: Image, query: ListQuery) -> bytes:
-    """The place before all images with the same first sort value, in the direction of the list."""
+    """Return the index position that precedes, in the list's direction, all images with this image's first sort
+    value.
+    """
     sort, reverse = _first_key(query)
     value = listing.sort_value(image, sort)
     return value + _AFTER_ALL if reverse else value
 
 
 async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]], turn: Turn) -> list[Image]:
-    """Sort by several keys, each with its direction, and then by creation time and ID in the direction of the last.
+    """Sort images by several keys, each with its direction. Break ties by creation time and ID, in the last direction.
 
-    Not in a thread: it would hold the interpreter for milliseconds whenever the event loop reads a row or a socket.
+    This doesn't use a thread, which would hold the GIL for milliseconds whenever the event loop reads a row or a
+    socket.
     """
     descending = sort[-1][1]
     ties: list[tuple[ListKey, bool]] = [(key, descending) for key in ("created_at", "id") if key not in dict(sort)]
@@ -386,7 +415,7 @@ async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]], turn
 
 
 def _sorted_by(group: list[Image], key: ListKey, *, descending: bool) -> list[Image]:
-    """Images without a value come before all others."""
+    """Return the images sorted by one key. A missing value counts as smaller than all others."""
     value_of = itemgetter("uuid" if key == "id" else key)
     missing = [image for image in group if value_of(image) is None]
     known = [image for image in group if value_of(image) is not None] if missing else list(group)

@@ -23,7 +23,7 @@ ListKey = SortKey | Literal["number"]
 
 IN_FILTERS = ("id", "name", "status", "container_format", "disk_format")
 VISIBILITIES = ("public", "private", "shared", "community", "all")
-# Parameters that count each time that they are given; of others the last one does, as in Glance.
+# Parameters of which every occurrence applies. For the others only the last occurrence does, as in Glance.
 REPEATED = ("sort", "sort_key", "sort_dir", "tag", "created_at", "updated_at")
 AMOUNTS = ("size", "virtual_size", "min_disk", "min_ram")
 EQUAL = ("checksum", "os_hash_algo", "os_hash_value")
@@ -39,19 +39,22 @@ OPERATORS: dict[str, Callable[[int, int], bool]] = {
 
 @dataclass(slots=True)
 class ListQuery:
-    """A checked list query. `sort` is [(key, descending)]; only v1 sorts by `number`. All predicates must hold."""
+    """A validated query for a list of images.
+
+    `sort` holds (key, descending) pairs; only v1 sorts by `number`. An image must satisfy all `predicates`.
+    """
 
     limit: int
     marker: str | None = None
     # The marker as an image number, instead of `marker`.
     marker_number: int | None = None
-    # Or as a place in the index, whose image need not exist or be visible any more.
+    # The marker as a position in the index. Its image need not exist or be visible any more.
     after: bytes | None = None
     sort: list[tuple[ListKey, bool]] = field(default_factory=list)
     visibility: str | None = None
     owner: str | None = None
     number: int | None = None
-    # Images shared by other projects are listed if the client's project gave one of these answers.
+    # Images shared by other projects are listed if the client's project has one of these member statuses.
     member_statuses: tuple[MemberStatus, ...] = ("accepted",)
     # For an administrator: list what another member of the project would see.
     as_project: bool = False
@@ -59,7 +62,7 @@ class ListQuery:
     # Custom properties with the values that they must have; `zonegw.images.pages` checks who may read them.
     properties: list[tuple[str, str]] = field(default_factory=list)
     predicates: list[Predicate] = field(default_factory=list)
-    # Also images that only other zones list.
+    # Whether to include images that only other zones list.
     all_zones: bool = False
     # Only the images with these UUIDs, whichever zones list them.
     uuids: frozenset[str] | None = None
@@ -74,7 +77,7 @@ class ListQuery:
 
 
 def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
-    """Check the parameters. Raises BadRequest, which names the wrong one."""
+    """Parse and validate the query parameters of an image list. Raises BadRequest for an invalid parameter."""
     query = ListQuery(limits.page_images_default)
     sorts: dict[str, list[str]] = {"sort": [], "sort_key": [], "sort_dir": []}
     hidden = False
@@ -150,7 +153,7 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _values(name: str, text: str) -> frozenset[str]:
-    """The values of a comma-separated list, each with optional double quotes."""
+    """Parse a comma-separated list of filter values, each of which may be in double quotes."""
     if (escaped := text.replace('\\"', '""')).count('"') % 2 == 0:
         text = escaped
     if text.count('"') % 2:
@@ -178,7 +181,7 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _moment(text: str) -> datetime:
-    """Raises ValueError. Glance also takes `2026-01` and `2026-1-5`."""
+    """Parse an ISO 8601 time. Like Glance, also accept `2026-01` and `2026-1-5`. Raises ValueError."""
     try:
         return datetime.fromisoformat(text)
     except ValueError:
@@ -284,7 +287,10 @@ def _truth(name: str, value: str) -> bool:
 
 
 def _sort(given: dict[str, list[str]]) -> list[tuple[ListKey, bool]]:
-    """The order of the list; a single direction applies to all keys. The default is newest first."""
+    """Parse the sort parameters into (key, descending) pairs.
+
+    A single `sort_dir` applies to all keys. The default order is newest first.
+    """
     if given["sort"] and (given["sort_key"] or given["sort_dir"]):
         raise BadRequest("Old and new sorting syntax cannot be combined: use either sort or sort_key and sort_dir")
     if given["sort"]:

@@ -20,13 +20,13 @@ MIB = 1 << 20
 
 
 class Bounds(Protocol):
-    """Where quotas come from."""
+    """A source of the projects' quota limits, such as the configuration or Keystone."""
 
     def bound(self, project: str, name: str) -> int: ...
 
 
 class Quotas:
-    """The quotas of all projects."""
+    """Computes each project's usage and enforces its quotas."""
 
     def __init__(self, rules: Bounds, catalogue: Catalogue, activity: Activity, store: Store) -> None:
         self._rules = rules
@@ -35,41 +35,46 @@ class Quotas:
         self._store = store
 
     def table(self, project: str) -> dict[str, tuple[int, int]]:
-        """(limit, committed usage) by name, with sizes in MiB as Glance has them."""
+        """Return the project's (limit, committed usage) for each quota name. Sizes are in MiB, as in Glance."""
         used = partial(self._used, self._store.committed(), project, committed=True)
         return {name: (self._rules.bound(project, name), used(name) // _unit(name)) for name in NAMES}
 
     def check_create(self, txn: Txn, project: str | None) -> None:
-        """Raises QuotaExceeded unless the project may have one more image. Like the other checks it raises StorageFull
-        if the project must leave the rest of the room to others."""
+        """Check that the project may have one more image. Raises QuotaExceeded.
+
+        Like the other checks, this raises StorageFull if the zone's database is nearly full and the project has more
+        than half of all images.
+        """
         self._check(txn, project, COUNT, 1)
 
     def check_size(self, txn: Txn, project: str | None, size: int) -> None:
-        """Raises QuotaExceeded unless the project's images may grow by `size` bytes."""
+        """Check that the project's images may grow by `size` bytes. Raises QuotaExceeded."""
         self._check(txn, project, SIZE, size)
 
     def check_stage(self, txn: Txn, project: str | None, size: int) -> None:
-        """Raises QuotaExceeded unless the project may stage `size` more bytes."""
+        """Check that the project may stage `size` more bytes. Raises QuotaExceeded."""
         self._check(txn, project, STAGE, size)
 
     def check_uploading(self, txn: Txn, project: str | None) -> None:
-        """Raises QuotaExceeded unless the project may upload data for one more image at the same time."""
+        """Check that the project may start one more concurrent upload. Raises QuotaExceeded."""
         self._check(txn, project, UPLOADING, 1)
 
     def size_max(self, project: str) -> int | None:
-        """The bytes that the project's images may have."""
+        """Return the project's quota for the total size of its images in bytes, or None if it is unlimited."""
         bound = self._rules.bound(project, SIZE)
         return None if bound == UNBOUNDED else bound * MIB
 
     def has_staging_share(self, txn: Txn, project: str | None, total: int) -> bool:
-        """Whether a project has a share left of `total` places for images with staged data."""
+        """Return whether the project may stage one more image within its fair share of the zone's `total` staging
+        slots.
+        """
         waiting = self._activity.staging(txn)
-        if 2 * len(waiting) < total:  # then every project has one, and no owner needs to be looked up
+        if 2 * len(waiting) < total:  # Every project is within its share then, so no owner needs to be looked up.
             return True
         return has_share(sum(self._owner(txn, uuid) == project for uuid in waiting), len(waiting), total)
 
     def allowance(self, txn: Txn, project: str | None, name: str) -> Allowance | None:
-        """How many bytes the project may still store or stage; None without a quota."""
+        """Return how many more bytes the quota `name` lets the project store or stage, or None if it is unlimited."""
         room = self._room(txn, project, name)
         return None if room is None else Allowance(room, self._exceeded(project, name).message)
 

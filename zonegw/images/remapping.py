@@ -1,7 +1,8 @@
-"""Remapping: a project that is added to `[auth.projects]` keeps what it had under its local ID.
+"""Rewrites project IDs in images, so that a project keeps its images when it is added to `[auth.projects]`.
 
-Its users now act under the catalogue's ID, so the zone's leader writes that into the images, as owner and as member.
-Images of other zones keep their owner: a line with its IDs the wrong way round must not take them from their users.
+The project's users then act under the catalogue's ID instead of the local Keystone's ID. So the zone's leader writes
+the catalogue's ID into the images, as owner and as member. Images of other zones keep their owner: an entry with
+swapped IDs must not take them from their users.
 """
 
 import asyncio
@@ -29,7 +30,10 @@ _REQUEST = Request(Identity("zonegw", "", frozenset()))
 
 
 class Remapping:
-    """`projects` are the catalogue's IDs by local ID. `problem` names the images that still have a local one."""
+    """The background task that replaces local project IDs in images by the catalogue's IDs.
+
+    `projects` maps each local ID to the catalogue's ID. `problem` reports images that still have a local ID.
+    """
 
     def __init__(self, images: Images, projects: Mapping[str, str]) -> None:
         self._images = images
@@ -37,7 +41,7 @@ class Remapping:
         self.problem: str | None = None
 
     async def run(self) -> None:
-        """Never returns. Run it as a `writer`."""
+        """Remap the images of all mapped projects periodically, until cancelled. Run this through `Store.writer`."""
         while True:
             left = 0
             problem = None
@@ -53,7 +57,9 @@ class Remapping:
             await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else LOOK_S)
 
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
-        """Yields the images that keep the local ID, each with the reason."""
+        """Replace the project ID `local` by `shared` in images, and yield (UUID, reason) for each image that keeps
+        it.
+        """
         zone = self._images.zone
         is_used_elsewhere = False
         async for image in images_in(self._images, [listing.owner_scope(local)]):
@@ -74,9 +80,10 @@ class Remapping:
                 yield image["uuid"], reason
 
     async def _change(self, uuid: str, local: str, shared: str) -> str | None:
-        """Returns why the image can't be changed now."""
+        """Replace the project ID `local` by `shared` in one image. Return the reason if that is impossible now."""
         images = self._images
-        if (meant := keystone_form(shared)) not in (None, shared):  # a correction would not give the images back
+        # Correcting the typo later would not give the images back.
+        if (meant := keystone_form(shared)) not in (None, shared):
             return f"the line has {shared!r}, which looks like a mistake: write {meant}"
         try:
             with images.store.transaction(grows=True) as txn:
@@ -86,7 +93,9 @@ class Remapping:
                     return None
                 self._check(txn, image, changes)
                 position = images.append_update(txn, _REQUEST, image, changes)
-            if image["home_zone"] != images.zone:  # refused while its zone is away; unawaited, it would be parked
+            # The registry refuses the write while the image's zone is unreachable. Wait for the result, or a refused
+            # write would be parked.
+            if image["home_zone"] != images.zone:
                 await images.settle(image, position)
         except GatewayError as error:
             return error.message

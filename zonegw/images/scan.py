@@ -13,7 +13,10 @@ _IMAGES_AT_ONCE = 32
 
 
 async def images_in(images: Images, scopes: list[bytes]) -> AsyncIterator[Image]:
-    """Yield the images in these scopes of `listing`, also those that this zone doesn't list. Run it as a `writer`."""
+    """Yield the images in these sections of the catalogue's index, including images that only other zones list.
+
+    The calling task must run through `Store.writer`.
+    """
     store = images.store
     catalogue = images.catalogue
     after = None

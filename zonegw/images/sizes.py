@@ -1,4 +1,4 @@
-"""The registry's bounds for a whole image. An update beyond them would be acknowledged here and then parked.
+"""Checks updates against the registry's size limits for an image, so that they aren't acknowledged and then parked.
 
 Only what grows is refused, so that an image which is too large already can still be reduced, deactivated and deleted.
 """
@@ -11,13 +11,13 @@ from zonegw.errors import BodyTooLarge
 from zonegw.images.attributes import OR_RAISE
 from zonegw.records import Image
 
-# An image as the registry stores it.
+# The largest size of an image's row in the registry.
 ROW_MAX_BYTES = 192 * KIB
 WIDE_ROW_MAX_BYTES = 512 * KIB
-# The part of it that only locations may take, so that an upload can always finish: about twenty of them.
+# The part of the row that is reserved for about twenty locations, so that an upload can always finish.
 DATA_ROOM_BYTES = 8 * KIB
-# Names of an image's members together: ITEMS_MAX of Keystone's longest IDs, and some more. With the largest metadata
-# they don't fill the row, so that no client can use them to measure properties that are hidden from it.
+# The total size of an image's member IDs: a little more than ITEMS_MAX of Keystone's longest IDs. Even with the largest
+# metadata they don't fill the row, so a client can't use them to measure properties that are hidden from it.
 MEMBER_NAMES_MAX_BYTES = 10 * KIB
 # Upper bounds of what the registry stores beside names and values: of an image (all attributes of fixed size, with
 # their versions), a property (its version), a member (status, times, version) and a location (all but store and key).
@@ -28,7 +28,7 @@ _LOCATION_BYTES = 272
 
 
 def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
-    """Raises BodyTooLarge if the registry has no room for the image `after` an update."""
+    """Check that an update doesn't grow the image beyond the registry's limits. Raises BodyTooLarge."""
     items_max, metadata_max, row_max, hint = (
         (WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES, WIDE_ROW_MAX_BYTES, "")
         if is_wide
@@ -47,14 +47,17 @@ def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
 
 
 def check_locations(count: int) -> None:
-    """Raises BodyTooLarge if an image can't have so many locations."""
+    """Check that an image may have `count` locations. Raises BodyTooLarge."""
     if count > ITEMS_MAX:
         raise BodyTooLarge(f"the data of an image can be in at most {ITEMS_MAX} stores")
 
 
 def row_bytes(image: Image) -> int:
-    """An upper bound of the image's size in the registry, which also keeps the name of each property and member with
-    its version. It does not depend on the status of the image, of a member or of a location."""
+    """Return an upper bound, in bytes, of the size of the image's row in the registry.
+
+    Names of properties and members count twice, because the registry stores them again with their versions. The result
+    does not depend on the status of the image, of a member or of a location.
+    """
     properties = image["properties"]
     members = [*image["members"]]
     locations = image["locations"]
@@ -66,7 +69,7 @@ def row_bytes(image: Image) -> int:
 
 
 def text_bytes(texts: Iterable[str]) -> int:
-    """The size of these strings in UTF-8."""
+    """Return the total size of these strings in UTF-8."""
     return len("".join(texts).encode("utf-8", "surrogatepass"))
 
 

@@ -1,4 +1,7 @@
-"""The catalogue as one list reads it: for tenants, predecessors take the place of builds that have not arrived."""
+"""Substitutes images in tenants' lists while the data of a new build of a public image have not reached this zone.
+
+The list then shows the *predecessor*, which is the build that had the name before, in place of the new build.
+"""
 
 import heapq
 from collections.abc import Callable, Iterator
@@ -14,7 +17,10 @@ Entries = Iterator[tuple[bytes, str]]
 
 
 def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> dict[str, Image | None]:
-    """A query that doesn't match the predecessor gets the true images, and so does one that asks for a UUID."""
+    """Return the list's substitutions by UUID: an earlier build to show, or None for a new build that it hides.
+
+    An earlier build is substituted only if it matches the query. A query by UUID or number hides no image.
+    """
     found: dict[str, Image | None] = {}
     for uuid, (image, replaces, is_listed) in (
         images.predecessors.stand_ins(who).items() if listing.PUBLIC in scopes else ()
@@ -31,7 +37,7 @@ def read(images: Images, txn: Txn, query: ListQuery, uuid: str) -> Image | None:
 def merged(
     entries: Entries, query: ListQuery, place_of: Callable[[Image], bytes], *, reverse: bool, after: bytes | None
 ) -> Entries:
-    """The entries of an index, with each predecessor at the place of the name under which it stands in."""
+    """Merge the query's substitute images into the entries of an index, sorted as they are shown to the client."""
     if not query.substitutes:
         return entries
     places = ((place_of(image), uuid) for uuid, image in query.substitutes.items() if image is not None)

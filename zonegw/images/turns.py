@@ -1,11 +1,13 @@
-"""Long reads give way to other requests.
+"""Time-slices the reading of long lists, so that they don't block other requests.
 
-The event loop serves no other request while rows are read. So a list is read in turns of a millisecond, one turn
-of a project after another. Only a few lists of one project are in memory at a time, until their answers are complete.
-After a turn the project rests while other requests have work, for a multiple of the turn: however many lists it asks
-for, others get most of the event loop. While they have no work, the next turn begins at once. A project that has been
-quiet may read for the time of one turn without a rest, so that its short lists never wait. A single list of such
-a project has its first rests afterwards.
+The event loop serves no other request while rows are read. So a list is read in *turns*, time slices of about a
+millisecond, and each project has one turn at a time. Only a few lists of one project are in memory at once, until their
+responses are complete.
+
+After a turn, the project *rests* for a multiple of the turn's duration. So other requests get most of the event loop,
+however many lists the project requests. If the loop is idle, the next turn begins at once. A project that has been idle
+may read for one turn without a rest, so that its short lists never wait. If such a project requests a single list, its
+first rests are postponed.
 """
 
 import asyncio
@@ -22,27 +24,33 @@ Result = TypeVar("Result")
 
 # How long a project rests after a turn, as a multiple of that turn.
 _REST = 3
-# Of such a single list. A usual page takes two, and more on a busy machine.
+# How many turns the single list of an idle project gets before it rests. A usual page takes two, and more on a busy
+# machine.
 _GRACE_TURNS = 5
 # An iteration of the event loop that took less did nothing for other requests.
 _IDLE_S = 0.0001
-# For such an iteration, before a rest. The first ones send the project's own answer and read its next request.
+# How many loop iterations are checked for idleness before a rest. The first ones send the project's own response and
+# read its next request.
 _LOOKS = 4
 
 
 class _Project:
-    """The lists of one project: `wanted` of them run or wait. It rests until a time of the performance counter."""
+    """The scheduling state of one project's list requests.
+
+    `wanted` counts the operations that are running or waiting. `rests_until` is the time, on the performance counter,
+    at which the project's pause ends.
+    """
 
     def __init__(self, lists_running_max: int) -> None:
         self.places = asyncio.Semaphore(lists_running_max)
         self.turn = asyncio.Lock()
         self.rests_until = 0.0
-        self.grace_turns = 0  # that may still begin during a rest
+        self.grace_turns = 0  # turns that may still begin during a rest
         self.wanted = 0
 
 
 class Turn:
-    """The turns of one list, of which at most one is under way."""
+    """Divides the work on one list into time slices (turns), between which other requests can run."""
 
     def __init__(
         self, project: _Project, turn_max_s: float, projects: Callable[[], int], clock: Callable[[], float]
@@ -54,7 +62,7 @@ class Turn:
         self._began: float | None = None
 
     async def begin(self) -> None:
-        """Wait for the other lists of the project, while it rests, and for quiet callers."""
+        """Start a time slice, after waiting for the project's other lists, its pause, and requests with precedence."""
         await self._project.turn.acquire()
         self._began = self._clock()
         try:
@@ -74,14 +82,17 @@ class Turn:
         await asyncio.sleep(self._project.rests_until - self._clock())
 
     def end(self) -> None:
-        """The project rests longer if other projects read lists too, so that all together leave as much."""
+        """End the current time slice, and compute how long the project must pause.
+
+        The pause grows with the number of projects that read lists, so that other requests keep the same share of time.
+        """
         if self._began is not None:
             now = self._clock()
             began = self._began
             self._began = None
             took_s = now - began
             rest = _REST * self._projects()
-            # Rest that it has had beyond what it owed counts, up to that for one turn.
+            # Credit any extra time that the project has rested, up to the rest for one full turn.
             rested_s = min(max(0.0, began - self._project.rests_until), rest * self._turn_max_s)
             owed_s = max(0.0, self._project.rests_until - began) if self._project.grace_turns else 0.0
             self._project.grace_turns = max(0, self._project.grace_turns - 1)
@@ -92,20 +103,20 @@ class Turn:
         return self._began is None or self._clock() >= self._began + self._turn_max_s
 
     async def give_way(self) -> None:
-        """Let other requests run, then begin the next turn. What was read before may have changed."""
+        """Let other requests run, then begin the next time slice. Rows that were read before may have changed."""
         self.end()
         await asyncio.sleep(0)
         await self.begin()
 
     async def each(self, items: Iterable[Item]) -> AsyncIterator[Item]:
-        """The items, for work on each of them."""
+        """Yield the items, and let other requests run whenever the time slice is used up."""
         for item in items:
             yield item
             if self.is_over():
                 await self.give_way()
 
     async def apply(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-        """The results of the work on each item."""
+        """Return `work(item)` for each item, and let other requests run whenever the time slice is used up."""
         results = []
         for item in items:
             results.append(work(item))
@@ -115,7 +126,7 @@ class Turn:
 
 
 class Turns:
-    """The lists of all projects."""
+    """The scheduler that shares the event loop among the list requests of all projects."""
 
     def __init__(self, limits: Limits, *, clock: Callable[[], float] = time.perf_counter) -> None:
         self._limits = limits
@@ -124,7 +135,7 @@ class Turns:
 
     @contextlib.asynccontextmanager
     async def listing(self, project: str) -> AsyncIterator[None]:
-        """Read a list of the project and encode it for the answer in this block, of which a few run at a time."""
+        """Hold one of the project's `lists_running_max` slots while the block reads a list and encodes the response."""
         own = self._project(project)
         own.grace_turns = _GRACE_TURNS if not own.wanted and self._clock() >= own.rests_until else 0
         own.wanted += 1
@@ -136,7 +147,9 @@ class Turns:
 
     @contextlib.asynccontextmanager
     async def reading(self, project: str) -> AsyncIterator[Turn]:
-        """Work on a list of the project in this block, which begins with its first turn."""
+        """Yield a `Turn` that time-slices the block's work on a list of the project. Its first slice has already
+        begun.
+        """
         own = self._project(project)
         turn = Turn(own, self._limits.list_turn_max_s, lambda: len(self._projects), self._clock)
         own.wanted += 1
@@ -148,12 +161,12 @@ class Turns:
             own.wanted -= 1
 
     async def apply(self, project: str, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-        """The results of the work on each item of a list."""
+        """Return `work(item)` for each item, computed in time slices that are charged to `project`."""
         async with self.reading(project) as turn:
             return await turn.apply(work, items)
 
     def is_full(self, project: str) -> bool:
-        """Whether another list of the project has to wait."""
+        """Return whether all of the project's slots for lists are taken, so that a further list would have to wait."""
         return self._project(project).places.locked()
 
     def _project(self, name: str) -> _Project:

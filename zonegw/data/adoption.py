@@ -1,7 +1,7 @@
-"""Adoption: an object that is in a store of this zone already becomes the data of a queued image.
+"""Adoption: an object that is already in a data store of this zone becomes the data of a queued image.
 
-Only a signed object is read first. Its hashes follow (`late_hashes`). Nothing was written, so one step at the leader
-suffices.
+The object is read first only if the image is signed. Its hashes are computed later (`late_hashes`). No data are
+written, so one step at the leader suffices.
 """
 
 from typing import ClassVar
@@ -31,7 +31,11 @@ class Adopt(Step[Signature | None]):
 
 
 async def take(images: Images, step: Adopt) -> Signature | None:
-    """At the leader. A repetition succeeds, also the client's: Nova destroys its snapshot after any error."""
+    """Activate the image with the existing object, at the leader. Return a signature that must be verified first, if
+    any.
+
+    Repeating the step or the client's request succeeds, because Nova destroys its snapshot after any error.
+    """
     request = step.request
     placed = step.placed
     with images.store.transaction() as txn:

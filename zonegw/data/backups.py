@@ -1,4 +1,4 @@
-"""Backups of servers as `zonegw server` needs them: kept copies too, with their zone, and without the registry."""
+"""Lists the servers' backups for `zonegw server`, including retained copies. It works without the registry."""
 
 import heapq
 from collections.abc import Awaitable, Callable, Mapping
@@ -23,20 +23,20 @@ from zonegw.records import Image, TrashRow
 _RULE = "operate_zone"
 # Images that are read for a page. No other request runs meanwhile.
 _PAGE_IMAGES = 500
-# A property of Nova's or of a description has no more. Tenants can write far longer ones.
+# The longest value that Nova or a server's description puts into a property. Tenants can write far longer ones.
 _VALUE_CHARS_MAX = 255
 # A compute host may download the image hours after the request.
 _LENT_US = 24 * 3600 * 1_000_000
 
 
 def is_made_in(image: Image, zone: str) -> bool:
-    """Whether the image is a backup from the zone."""
+    """Return whether the image is a backup of a server that was made in `zone`."""
     is_backup = recovery_points.names_server(image) and recovery_points.server_of(image) is not None
     return is_backup and recovery_points.zone_of(image) == zone
 
 
 def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Places]) -> dict[str, Any]:
-    """A backup's row in the list. `readable` are the properties that the caller may see."""
+    """Build a backup's entry in the list of backups. `readable` holds the properties that the caller may see."""
     properties = {
         name: value for name, value in readable.items() if name.startswith("server_") or name == "instance_uuid"
     }
@@ -52,14 +52,20 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
 
 
 def _as_claimed(image: Image) -> Image:
-    """For a backup that the registry has yet to accept. One of several disks must not pass for the whole server."""
+    """Return the image with `backup_of` derived from its properties, for a backup that the registry has yet to accept.
+
+    Without that, the backup of one of several disks would look like a backup of the whole server.
+    """
     project, server = recovery_points.series(image)
     position = recovery_points.claimed_position(image["properties"], image["created_at"])
     return image | {"backup_of": image.get("backup_of") or {"server": server, "project": project, **position}}
 
 
 class Backups:
-    """Use cases for administrators. `reaches(zone)` says whether a gateway of that zone answers now."""
+    """The use cases with which administrators list servers' backups and make retained copies bootable.
+
+    `reaches(zone)` returns whether a gateway of that zone responds now.
+    """
 
     def __init__(self, images: Images, kept: trash.Trash, reaches: Callable[[str], Awaitable[bool]]) -> None:
         self._images = images
@@ -67,7 +73,10 @@ class Backups:
         self._reaches = reaches
 
     def page(self, who: Identity, zone: str | None, after: str | None) -> dict[str, Any]:
-        """The backups from `zone`, by default this one, among the next images by UUID. A page can be empty."""
+        """Return one page of the backups that were made in `zone`, by default this zone.
+
+        A page covers a fixed number of images after the UUID `after`, so it can be empty even if more pages follow.
+        """
         images = self._images
         read = self._images.store.committed()
         images.policy.require(_RULE, who)
@@ -108,8 +117,10 @@ class Backups:
         return zone == self._images.zone or await self._reaches(zone)
 
     async def lend(self, who: Identity, uuid: str) -> None:
-        """Let its project boot a kept copy by its UUID for a day. The copy's delay stays as it is. Raises NotFound,
-        Forbidden."""
+        """Let the project of a deleted backup boot the retained copy by its UUID for one day.
+
+        The copy's retention period doesn't change. Raises NotFound or Forbidden.
+        """
         images = self._images
         with images.store.transaction() as txn:
             trashed = self._trash.get(txn, uuid) if is_uuid(uuid) and images.policy.allows(_RULE, who) else None

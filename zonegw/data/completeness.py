@@ -1,9 +1,9 @@
-"""Whether an upload has all of its client's file.
+"""Detects truncated retries: uploads that lack the beginning of the client's file.
 
-Nova, Cinder and keystoneauth repeat a failed upload without rewinding the file, so the repetition has only the rest.
-A size or checksum of the whole file exposes that, but Nova and Cinder send neither. Two rules remain: an attempt after
-a failed one must show that it begins at the beginning, and the data must have a size that such an image can have.
-The backup of a volume states its size in a property.
+Nova, Cinder and keystoneauth retry a failed upload without rewinding the file, so the retry sends only the remainder.
+The size or checksum of the whole file would expose that, but Nova and Cinder send neither. So two rules apply: an
+attempt after a failed one must prove that it starts at the beginning of the file, and the data must have a plausible
+size for the image. The backup of a volume states its size in a property.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -26,7 +26,7 @@ _SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `gla
 
 
 class MaybeARest(Conflict):
-    """Clients don't repeat a request that gets 409."""
+    """An upload may be a truncated retry of a failed one. The status is 409, because clients don't retry that."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -36,20 +36,24 @@ class MaybeARest(Conflict):
 
 
 def is_snapshot(image: Image) -> bool:
-    """Whether Nova has made it of a server. The image of a shelved server is a `snapshot` too."""
+    """Return whether the image is Nova's snapshot or backup of a server. That includes images of shelved servers."""
     return image["properties"].get("image_type") in ("backup", "snapshot")
 
 
 def is_wrongly_empty(image: Image, size: int | None) -> bool:
-    """The snapshot of a volume-backed server is empty: it names snapshots in Cinder."""
+    """Return whether the data are empty although the image isn't the snapshot of a volume-backed server.
+
+    Such a snapshot is rightly empty, because it only refers to snapshots in Cinder.
+    """
     return size == 0 and "block_device_mapping" not in image["properties"]
 
 
 def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]) -> str | None:
-    """Why a raw snapshot can't have this size. `find` gives the image with a UUID.
+    """Return the reason why a raw snapshot of a server can't have `size` bytes, or None if the size is plausible.
 
-    Nova raises `min_disk` to the flavor's disk, which has whole GiB. With a flavor whose disk is 0, the server's disk
-    is as large as its base image."""
+    Nova raises `min_disk` to the flavor's disk size, which is a whole number of GiB. If that size is 0, the server's
+    disk is as large as its base image, which `find` looks up by UUID.
+    """
     if not size or not is_snapshot(image) or (image["disk_format"], image["container_format"]) != ("raw", "bare"):
         return None
     if size % SECTOR_BYTES:
@@ -71,7 +75,7 @@ def incomplete(why: str) -> BadRequest:
 
 
 def check_stated_size(image: Image, size: int | None) -> None:
-    """Raises BadRequest if the image was created for data of another size."""
+    """Raise BadRequest if the image's properties state a data size other than `size`."""
     if (stated := server_disks.size_in(image["properties"])) not in (None, size):
         raise BadRequest(
             f"The data have {size} bytes, but the image's property {server_disks.DISK_BYTES} states {stated}. A client "
@@ -81,14 +85,18 @@ def check_stated_size(image: Image, size: int | None) -> None:
 
 
 def check_as_long(earlier: Attempt, size: int | None) -> None:
-    """Raises Conflict: the rest of a body is shorter than the body. `size` is None while it is not known."""
+    """Raise Conflict if an upload of `size` bytes may be a truncated retry of the failed attempt `earlier`.
+
+    That is so if it is shorter than that attempt, or if that attempt's length is unknown. `size` is None while it is
+    not known yet.
+    """
     if earlier.size is None or (size is not None and size < earlier.size):
         raise MaybeARest
 
 
 @dataclass(slots=True)
 class _Head:
-    """The first pieces of a body; `has_ended` if they are all of it."""
+    """A buffer for the first bytes of an upload's body. `has_ended` means that it holds the whole body."""
 
     data: bytes = b""
     has_ended: bool = False
@@ -109,7 +117,11 @@ class _Head:
 async def noted(
     body: AsyncIterator[bytes], key: str, note: Callable[[Attempt], Awaitable[None]]
 ) -> AsyncIterator[bytes]:
-    """Read the beginning of a first attempt, and `note` it, also if the body breaks. Returns the body."""
+    """Fingerprint the start of a first upload attempt, pass the result to `note`, and return the complete body.
+
+    Retries are compared with the fingerprint, so it is recorded even if reading the body fails. A start that repeats
+    itself, such as zeros, gives no fingerprint.
+    """
     pieces = aiter(body)
     head = _Head()
     try:
@@ -124,8 +136,11 @@ async def noted(
 
 
 async def beginning_like(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """The body. Raises Conflict unless it begins as `earlier` did. It must not have those bytes a second time either:
-    the rest of a file whose blocks repeat can begin like the file."""
+    """Yield the body of a retried upload, and raise Conflict unless it starts like the failed attempt `earlier`.
+
+    Those first bytes must not occur again later either: if a file's blocks repeat, a truncated retry can start like the
+    file.
+    """
     pieces = aiter(body)
     head = _Head()
     await head.read(pieces, earlier.head_bytes)

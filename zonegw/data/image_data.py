@@ -32,7 +32,7 @@ from zonegw.stores.rbd import RbdStore
 
 
 class ImageData:
-    """Data use cases of one gateway."""
+    """The use cases that upload, adopt, download and remove the data of images."""
 
     def __init__(
         self, images: Images, blobs: Blobs, stores: StoreNames, inspection: InspectionRules, certificates: Certificates
@@ -54,9 +54,12 @@ class ImageData:
         on_admitted: Callable[[], None] = lambda: None,
         tokens: ClientTokens | None = None,
     ) -> Image | None:
-        """Write `body` to a store, when a place is free, and make the image active or its data staged. Returns what
-        `FinishUpload` does. From `on_admitted` on, the zone remembers this attempt. The certificate of a signed
-        image is read with `tokens`."""
+        """Write `body` to a data store once a transfer slot is free, and then activate the image or stage the data.
+
+        Returns the image as the client sees it, or None if it was deleted before a retry of the final step.
+        `on_admitted` is called once the leader has recorded this attempt. The certificate of a signed image is read
+        with `tokens`.
+        """
         async with self._ingest.arrival() as arrival:
             wait_s = self._images.limits.upload_wait_max_s
             grant = await arrival.begin(BeginUpload(arrival.ticket, upload, wait_s, self.certificates.is_enabled))
@@ -64,13 +67,13 @@ class ImageData:
             earlier = grant.earlier
             key = arrival.ticket.key
             on_admitted()
-            # Before the upload takes a place, so that a slow Barbican holds up no unsigned upload.
+            # Do this before taking a transfer slot, so that a slow Barbican doesn't block unsigned uploads.
             verifier = await self._verifier(upload.uuid, grant.signature, tokens) if grant.signature else None
             is_first = upload.may_be_a_rest and verifier is None and (earlier is None or earlier.size == 0)
             async with self._ingest.transfers.places.place(image["owner"]):
                 if earlier is not None and earlier.head:
                     body = completeness.beginning_like(earlier, body)
-                # Nova and Cinder never rewind, so a beginning of theirs that fits later would be chance.
+                # Nova and Cinder never rewind, so a retry of theirs could match the fingerprint only by coincidence.
                 elif is_first and upload.size is None and not upload.request.who.is_service:
                     body = await completeness.noted(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
@@ -81,7 +84,8 @@ class ImageData:
                     if verifier:
                         await verifier.verify()
                 except Exception as error:
-                    if is_first and inspection and inspection.has_refused_header:  # a rest has no header at all
+                    # a truncated retry has no header at all
+                    if is_first and inspection and inspection.has_refused_header:
                         await self._note(upload, Attempt(key, size=0))
                     if self._images.events and not upload.is_staged:
                         self._images.events.upload_failed(upload.uuid, error)
@@ -114,9 +118,12 @@ class ImageData:
         within_write: bool = False,
         tokens: ClientTokens | None = None,
     ) -> None:
-        """Make the image active with an object that is in a store of this zone already. The caller must be entitled to
-        the object. Unless it is borrowed, it is deleted with the image, so it must have the image's UUID as its name.
-        `sha512` is what the client announced; `within_write`: as part of a write at the leader."""
+        """Activate the image with the object `name`, which is already in a data store of this zone.
+
+        The caller must be entitled to the object. A borrowed object still belongs to another service. Any other object
+        is deleted with the image, so its name must be the image's UUID. `sha512` is the hash that the client announced.
+        `within_write` means that the call is part of a write that is already running at the leader.
+        """
         key = keys.adopted(name, is_borrowed=is_borrowed)
         chosen = self._own.chosen(store)
         if not is_borrowed and name != uuid:
@@ -163,7 +170,10 @@ class ImageData:
         )
 
     async def _in_ceph(self, url: str) -> tuple[str, str]:
-        """Store and name."""
+        """Resolve an `rbd://` URL to the name of this zone's Ceph store and the name of the object in it.
+
+        Raises BadRequest if no store matches, or DataUnavailable if a store could not be checked.
+        """
         problem: GatewayError = BadRequest(
             f"zone {self._own.zone} has no store for the cluster and pool of {url!r:.200}: upload the data"
         )
@@ -176,12 +186,15 @@ class ImageData:
         raise problem
 
     def inspection(self, image: Mapping[str, Any], *, is_volume: bool = False) -> Inspection:
-        """Inspects data for this image."""
+        """Create an `Inspection` that checks uploaded data against this image's formats, with the zone's rules."""
         return Inspection(self._inspection, image, is_volume=is_volume)
 
     async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> tuple[Image, Data] | None:
-        """The image and its data; None if it has none yet. `preferred` stores are tried first, but none of
-        another zone before those of this one. Raises BadRequest for an unknown store, Unavailable."""
+        """Open the image's data for a download by `who`. Return the image and its data, or None if it has no data.
+
+        The `preferred` stores are tried first, but this zone's stores always come before those of other zones. Raises
+        NotFound, Forbidden, Unavailable, or BadRequest for an unknown store.
+        """
         image = self._images.show(who, uuid)
         self._images.policy.require("download_image", who, image)
         self._check_active(who, image)
@@ -206,8 +219,11 @@ class ImageData:
             return False
 
     async def remove_copy(self, request: Request, uuid: str, store: str, *, by_operator: bool = False) -> None:
-        """Remove the image's data from one of its stores. They are deleted after the registry has removed the location.
-        Raises Forbidden for the last copy, and for one that a rule protects, unless this zone's operator asks."""
+        """Remove the image's copy from `store`. The data are deleted after the registry has removed the location.
+
+        Raises Forbidden for the only usable or only permanent copy. A copy that a replication rule protects can be
+        removed only with `by_operator`.
+        """
         images = self._images
         store = self._stores.without_alias(store)
 
@@ -243,12 +259,18 @@ class ImageData:
         await images.settle(image, position, request)
 
     def by_reference(self, image: Image) -> list[dict[str, Any]]:
-        """The locations of the data, for services that read them directly: this zone's first, beginning with Ceph."""
+        """Return the image's locations as URLs, for services that read the stores directly.
+
+        This zone's locations come first, starting with Ceph. Those that are marked corrupt are left out.
+        """
         here = sorted(self._sound(image), key=lambda location: location["store"] not in self._cephs)
         return self._references([*here, *(at for at in image["locations"] if at["zone"] != self._own.zone)])
 
     def cloneable(self, who: Identity, image: Image) -> list[dict[str, Any]]:
-        """Those in this zone's Ceph, if `who` may download the data: a clone gives as much."""
+        """Return the URLs of the image's copies in this zone's Ceph stores, from which Nova and Cinder can clone.
+
+        The list is empty unless `who` may download the image, because a clone gives the same access.
+        """
         if not (
             self._cephs and image["status"] == "active" and self._images.policy.allows("download_image", who, image)
         ):
@@ -256,7 +278,9 @@ class ImageData:
         return self._references([at for at in self._sound(image) if at["store"] in self._cephs])
 
     def _sound(self, image: Image) -> list[Location]:
-        """Nova and Cinder check no hash when they clone."""
+        """Return the image's locations in this zone that aren't marked corrupt. Nova and Cinder clone without a hash
+        check.
+        """
         read = self._images.store.committed()
         return [at for at in self._reader.in_this_zone(image) if not owners.is_damaged(read, at["key"])]
 
@@ -264,8 +288,10 @@ class ImageData:
         return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in locations]
 
     async def at(self, who: Identity, url: str) -> Data:
-        """The data at one of the URLs of `by_reference`, in this zone. Raises Forbidden for clients that
-        may not see such URLs, and BadRequest if no image that `who` sees has its data there."""
+        """Open the image data at a location URL of this zone, as `by_reference` returns it.
+
+        Raises Forbidden if `who` may not see such URLs, or BadRequest if no image that `who` sees has its data there.
+        """
         key = url.rpartition("/")[2]
         read = self._images.store.read()
         uuid = owners.owner(read, key) if is_key(key) else None
@@ -288,5 +314,5 @@ class ImageData:
         return f"zonegw://{location['zone']}/{location['store']}/{location['key']}"
 
     def cached(self) -> dict[str, Any]:
-        """Size of the data cache, for administrators."""
+        """Return the number of bytes in the data cache, as a JSON document for administrators."""
         return {"cached_bytes": self._cache.used_bytes}

@@ -35,9 +35,10 @@ from zonegw.config.inspection import InspectionRules
 from zonegw.errors import BadRequest, Conflict
 from zonegw.images.attributes import DISK_FORMATS
 
-# Contains the descriptor of any VMDK; other inspectors need far less.
+# Enough bytes to contain the descriptor of any VMDK. Other inspectors need far less.
 HEAD_BYTES = (1 << 20) + 512
-# Contains the header of any format. An upload holds so much until it is inspected, unless it may have a descriptor.
+# Enough bytes to contain the header of any format. An upload buffers this much for its inspection, unless it may have a
+# VMDK descriptor.
 SHORT_HEAD_BYTES = 64 << 10
 # The tables of a VHDX point to each other, and its inspector finds only one per piece.
 VHDX_PIECE_BYTES = 4096
@@ -45,7 +46,8 @@ SIZE_MAX = (1 << 63) - 1
 SECTOR_BYTES = 512
 # The first line of a VMDK descriptor that is neither blank nor a comment. Comments may contain any bytes.
 DESCRIPTOR = re.compile(rb"(?:[ \t]*+(?:#[^\n]*+)?\n|[ \t]*+\r\n)*+[ \t]*+version[ \t]*+=", re.IGNORECASE)
-# Some of the lines before it. No other thread runs during a match, and there can be a million of them.
+# A bounded run of the blank and comment lines before that line. There can be a million of them, and no other thread
+# runs during a match.
 _SKIPPED_LINES = re.compile(rb"(?:[ \t]*+(?:#[^\n]*+|\r)?\n){1,1000}")
 # Where QEMU looks for the parent of a VMDK with a header.
 EMBEDDED_DESCRIPTOR = slice(SECTOR_BYTES, 21 * SECTOR_BYTES)
@@ -55,7 +57,7 @@ EMBEDDED_DESCRIPTOR = slice(SECTOR_BYTES, 21 * SECTOR_BYTES)
 WITHIN: Mapping[str, Collection[str]] = {"iso": ("gpt",), "vhd": ALL_FORMATS}
 # Disk formats without a structure: the size of the virtual disk is the size of the data.
 PLAIN = ("raw", "ami", "ari", "aki")
-# Disk formats that any data have.
+# Disk formats that match any data.
 ANY_DATA = (*PLAIN, "ploop")
 # Cinder creates no volume from a raw image in which it finds one of these.
 _NOT_RAW_FOR_CINDER = {"qcow2", "qed", "vdi", "vhd", "vhdx", "vmdk"}
@@ -89,8 +91,11 @@ _worker = ThreadPoolExecutor(1, thread_name_prefix="inspection")
 
 
 class Vhdx(VHDXInspector):
-    """Searches each of its tables once. The one of oslo.utils does it again after every piece if they lack what it
-    needs, which takes a second for 1 MiB."""
+    """A VHDX inspector that searches each of the file's tables only once.
+
+    If a table lacks a needed entry, the inspector of oslo.utils searches it again after every piece of data, which
+    takes a second for 1 MiB.
+    """
 
     def _find_meta_region(self) -> CaptureRegion:
         if (found := super()._find_meta_region()) is None:
@@ -106,7 +111,7 @@ class Vhdx(VHDXInspector):
 
 
 class FixedVhd(FileInspector):
-    """A VHD of fixed size, which only its footer identifies."""
+    """An inspector for a VHD of fixed size, which only its footer identifies."""
 
     NAME = "vhd"
 
@@ -125,7 +130,9 @@ class FixedVhd(FileInspector):
 
 
 class Inspection:
-    """Inspects the data of one image while they pass through `of`."""
+    """Checks the format and safety of one image's data, and finds their virtual size, while they stream through
+    `of`.
+    """
 
     def __init__(self, rules: InspectionRules, image: Mapping[str, Any], *, is_volume: bool = False) -> None:
         self.formats = image["disk_format"], image["container_format"]
@@ -147,20 +154,22 @@ class Inspection:
 
     @property
     def decided(self) -> bool:
-        """Whether the rest of the data does not matter."""
+        """Whether the inspection is complete, so that the remaining data need not be read."""
         return not self._open
 
     def check_same(self, image: Mapping[str, Any]) -> None:
-        """Raises Conflict if the image's formats changed since the upload began."""
+        """Raise Conflict if the image's formats have changed since the inspection began."""
         if (image["disk_format"], image["container_format"]) != self.formats:
             raise Conflict("the image's formats were changed during the upload; nothing was kept of the data")
 
     def virtual_size(self, size: int) -> int | None:
-        """Size of the virtual disk in data of `size` bytes; None if it is not known."""
+        """Return the size of the virtual disk in the inspected data, which have `size` bytes, or None if it is
+        unknown.
+        """
         return size if self._bare and self._format in PLAIN else self._virtual_size
 
     async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """The body. Raises BadRequest as soon as the data are known to be unacceptable."""
+        """Yield the data of `body` while inspecting them. Raises BadRequest as soon as they prove unacceptable."""
         run = asyncio.get_running_loop().run_in_executor
         pieces = aiter(body)
         try:
@@ -179,7 +188,7 @@ class Inspection:
                 _worker.submit(self._release)  # after the work of a cancelled call
 
     async def _head(self, pieces: AsyncIterator[bytes]) -> bytes:
-        """At least what inspectors need in one piece, or all data."""
+        """Read the start of the data: at least as much as the inspectors need in one piece, or all if there is less."""
         head = bytearray()
         async for piece in pieces:
             head += piece
@@ -255,7 +264,9 @@ class Inspection:
         self._release()
 
     def _release(self) -> None:
-        """Inspectors refer to themselves, and would keep their data until Python searches for cycles."""
+        """Free the inspectors' buffers now. Their reference cycles would otherwise keep them until Python collects
+        garbage.
+        """
         while self._inspectors:
             vars(self._inspectors.pop()).clear()
 
@@ -282,8 +293,11 @@ def _matches(inspector: FileInspector) -> bool:
 
 
 def _vmdk_problem(head: bytes, *, is_declared: bool) -> str | None:
-    """Why the data, of which `head` is the beginning, are a VMDK that may name other files. Data without a header are a
-    descriptor for QEMU if they look like one; if it is told that they are a VMDK, it only needs their type."""
+    """Return an error message if the data that start with `head` are a VMDK that may refer to other files.
+
+    QEMU treats data without a header as a VMDK descriptor if they look like one. If the format is declared as VMDK, a
+    `createType` entry is enough.
+    """
     if head[:4] != b"KDMV":
         has_type = is_declared and b"createtype" in head.partition(b"\0")[0].lower()
         at = 0
@@ -297,6 +311,7 @@ def _vmdk_problem(head: bytes, *, is_declared: bool) -> str | None:
 
 
 def check_unpacked(sector: bytes, disk_format: str) -> None:
+    """Raise BadRequest if the data's first sector shows that they are compressed or an archive."""
     for beginning, what, command in PACKED:
         if re.match(beginning, sector):
             raise BadRequest(

@@ -1,7 +1,8 @@
-"""Late hashes: the zone's leader reads adopted data whose image or location lacks a hash, and adds what is missing.
+"""Computes the missing hashes of adopted data, which became an image's data in place, without an upload.
 
-The hashes go through the write-ahead queue, so a cut-off zone shows them too. There is no stored list of work: it
-follows from the ledger and the catalogue. Data that contradict a hash of their image are withheld as damaged.
+The zone's leader reads the data, and adds the hashes through the write queue, so a partitioned zone shows them too.
+There is no stored work list: the work follows from the ledger and the catalogue. Data that contradict a hash of their
+image are marked corrupt.
 """
 
 import asyncio
@@ -27,14 +28,18 @@ LEVEL = 4
 _LOOK_S = 0.25
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
-# A search finds data whose hashes the registry has refused, and damaged ones, which an operator may have restored.
+# A periodic search finds data whose hashes the registry has refused, and corrupt data that an operator may have
+# restored.
 _SEARCH_S = 86_400.0
 _SEARCH_ROWS = 256
 _FRESH_US = 86_400_000_000
 
 
 class LateHashes:
-    """`adopted` gets the keys of newly adopted data."""
+    """The leader's background task that hashes data which were adopted in place, and adds the hashes to their images.
+
+    Other components add the keys of newly adopted data to the shared set `adopted`.
+    """
 
     def __init__(self, images: Images, own: OwnStores, findings: Findings, adopted: set[str]) -> None:
         self._images = images
@@ -47,7 +52,7 @@ class LateHashes:
         self._backlog: set[str] = set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Find adopted data that lack hashes, and compute the hashes. Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._search())
             group.create_task(self._admit())
@@ -97,7 +102,9 @@ class LateHashes:
                 failed.clear()
 
     async def _attempt(self, key: str, *, is_backlog: bool) -> bool:
-        """False if it must be tried again."""
+        """Hash the data with this key if needed, or move them to the slower backlog. Return False if a retry is
+        needed.
+        """
         try:
             with skipped(f"the hashes of data {key}"):
                 if (lacking := self._lacking(self._store.read(), key)) is None:
@@ -114,7 +121,7 @@ class LateHashes:
         return True
 
     def _lacking(self, txn: Txn, key: str) -> tuple[Image, Location] | None:
-        """The image with these data, and their location, if either lacks a hash."""
+        """Return the image and the location of the data with this key if either lacks a hash, and otherwise None."""
         uuid = owners.owner(txn, key)
         image = self._images.catalogue.get(txn, uuid) if uuid else None
         if image is None or image["status"] not in ("active", "deactivated"):
@@ -123,7 +130,10 @@ class LateHashes:
         return None if at is None or (at["sha512"] and image["checksum"] and image["os_hash_value"]) else (image, at)
 
     async def _measure(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
-        """Hashes by algorithm. None if the image is deleted meanwhile: a reader would delay the removal of its data."""
+        """Read the data at `location`, and return their hashes by algorithm.
+
+        Stops and returns None if the image is deleted meanwhile, because a reader would delay the removal of the data.
+        """
         key = location["key"]
         known = hashes.strongest(image)
         data = await self._own.find_here(location["store"], key, location["size"])

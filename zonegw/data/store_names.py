@@ -14,12 +14,15 @@ from zonegw.records import Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
 
 _ZONE_CHARS_BOUND = 1024  # no zone's name is that long
-# The names of so many zones take about 3 KB. Proxies and clients refuse answers whose headers exceed 4 to 16 KiB.
+# The names of this many zones take about 3 KB. Proxies and clients refuse responses whose headers exceed 4 to 16 KiB.
 HEADER_ZONES_MAX = 250
 
 
 class StoreNames:
-    """This zone's stores, and those of zones whose gateways serve image data (`zones`, sorted)."""
+    """Lists, validates and resolves the names under which the API shows the data stores of all zones.
+
+    `zones()` returns the sorted names of the zones whose gateways serve image data.
+    """
 
     def __init__(self, own: OwnStores, zones: Callable[[], list[str]], others: InterzoneClient, limits: Limits) -> None:
         self._own = own
@@ -33,12 +36,18 @@ class StoreNames:
         self.staging: Target = own.zone, own.local.name
 
     def names(self) -> list[str]:
-        """This zone's stores, the default one first, then those of other zones. The store with the zone's own name
-        always exists."""
+        """Return the API names of all stores: this zone's, starting with the default store, and then those of other
+        zones.
+
+        Each other zone is always listed under its own name, even if its stores are not known.
+        """
         return self._here() + [name for zone in self._other_zones() for name in self._names_of(zone)]
 
     def header(self) -> str:
-        """The names for the answer to a create; in a cloud of many zones only this zone's."""
+        """Return the comma-separated store names for the response header of an image create.
+
+        With more than `HEADER_ZONES_MAX` zones, only this zone's stores are listed.
+        """
         return ",".join(self.names() if len(self._zones()) <= HEADER_ZONES_MAX else self._here())
 
     def _here(self) -> list[str]:
@@ -52,7 +61,9 @@ class StoreNames:
         return [zone, *(name for name in names if name != zone)]
 
     def choose(self, name: str | None) -> str:
-        """Check the store that a client chose; None means the default one. Raises BadRequest for an unknown store."""
+        """Return the API name of the store that a client chose, or of the default store. Raises BadRequest if it is
+        unknown.
+        """
         name = name and self.without_alias(name)
         if not name or name in self._own_names:
             return name or self.default
@@ -63,13 +74,18 @@ class StoreNames:
         return name
 
     def without_alias(self, name: str) -> str:
-        """The name that images show for a store, which may have had another one in Glance."""
+        """Translate a store's alias, such as its former name in Glance, to its API name. Other names are returned
+        unchanged.
+        """
         store = None if name in self._own_names else self._own.aliases.get(name)
         return name if store is None else named(self._own.zone, store)
 
     def with_aliases(self, names: str) -> str:
-        """Add the aliases of Ceph stores to a list of stores with commas. Nova waits for its copy by searching such
-        lists for the name that it knows, so an alias that is a part of the store's name is not needed."""
+        """Append the aliases of Ceph stores to a comma-separated list of store names.
+
+        Nova waits for its copy by searching such lists for the name that it knows. It searches for a substring, so an
+        alias that is part of the store's name is not added.
+        """
         listed = names.split(",")
         for alias in self._own.aliases:
             if (name := self.without_alias(alias)) in listed and alias not in name and self.kind(name) == "rbd":
@@ -77,7 +93,9 @@ class StoreNames:
         return names
 
     def target(self, name: str) -> Target:
-        """Zone and store for a name that `choose` returned."""
+        """Resolve an API store name that `choose` returned to (zone, store). Raises DataUnavailable if it no longer
+        exists.
+        """
         if name in self._own_names:
             return self._own.zone, self._own_names[name]
         other = self._other(name)
@@ -86,7 +104,10 @@ class StoreNames:
         return other
 
     def _other(self, name: str) -> Target | None:
-        """Zone names may contain dots: the longest match wins."""
+        """Resolve the API name of another zone's store to (zone, store), or return None if no other zone matches.
+
+        Zone names may contain dots, so the longest match wins.
+        """
         zones = self._zones()
         zone = name[:_ZONE_CHARS_BOUND]
         while zone:
@@ -103,26 +124,30 @@ class StoreNames:
         return self._own.get(self._own_names[name]) if name in self._own_names else None
 
     def kind(self, name: str) -> str:
-        """The kind of store that administrators see; `zone` for stores of other zones."""
+        """Return the store's type as administrators see it, such as `rbd`, or `zone` for a store of another zone."""
         store = self._store(name)
         return "zone" if store is None else store.kind
 
     async def properties(self, name: str) -> dict[str, Any]:
-        """Details of one of this zone's stores for administrators; empty if it can't be reached."""
+        """Return a store's details for administrators. They are empty if it is unreachable or belongs to another
+        zone.
+        """
         store = self._store(name)
         if store is None or not await self._reaches(name):
             return {}
         return await store.properties()
 
     async def reachable(self) -> dict[str, bool]:
-        """Whether each store can be reached. Answers are reused for `store_probe_keep_s`."""
+        """Return whether each store is reachable, by name. Results are cached for `store_probe_keep_s`."""
         names = self.names()
         answers = await asyncio.gather(*(self._reaches(name) for name in names))
         return dict(zip(names, answers, strict=True))
 
     async def asked(self, names: list[str]) -> bool:
-        """Check that one of the stores can be reached; returns whether that needed a request to other zones. Raises
-        DataUnavailable."""
+        """Check that at least one of the stores is in this zone or in a reachable zone. Raises DataUnavailable.
+
+        Returns whether the check needed a request to other zones.
+        """
         if not names or any(self.is_own(name) for name in names):
             return False
         zones = sorted({self.target(name)[0] for name in names})
@@ -131,7 +156,10 @@ class StoreNames:
         return True
 
     async def _reaches(self, name: str) -> bool:
-        """Probe an own store directly, and another zone's stores through one of its gateways, all at once."""
+        """Return whether a store is reachable, and cache the result.
+
+        A store of this zone is probed directly. All stores of another zone share one probe of its gateways.
+        """
         store = self._store(name)
         about = name if store is not None else self.target(name)[0]
         at, answer = self._probed.get(about, (0.0, False))
@@ -146,5 +174,5 @@ def named(zone: str, store: str) -> str:
 
 
 def store_name(location: Location) -> str:
-    """The API's name of the store that has a location's data."""
+    """Return the API name of the store that holds the location's data."""
     return named(str(location["zone"]), location["store"])

@@ -15,7 +15,10 @@ from zonegw.sync.zones import Zones
 
 
 class DataUseCases(Subsystem):
-    """`adopted` is that of `Reclaim`."""
+    """The subsystem that builds the use cases on image data, and hashes data that were adopted in place.
+
+    `adopted` is the set to which `Reclaim` adds the keys of such data.
+    """
 
     def __init__(
         self, db: Database, blobs: Blobs, images: Images, zones: Zones, adopted: set[str], certificates: Certificates

@@ -1,8 +1,8 @@
 """Undelete: create a new image from the metadata and the data of a deleted one, while its data are in the trash.
 
 The registry never reuses the number and the UUID of a deleted image, so the new image gets its own. Its property
-`undeleted_from` names the deleted one. The data keep their keys and are not copied. It keeps the date
-by which rotation sorts it, and a rule's copy keeps its delay and its rules.
+`undeleted_from` names the deleted one. The data keep their keys and are not copied. The new image keeps the creation
+time, by which backup rotation sorts it. A replicated copy keeps its retention period and its rules.
 """
 
 from typing import Any, Final, cast
@@ -29,7 +29,7 @@ _OF_THE_DATA: Final = ("size", "virtual_size", "checksum", "os_hash_algo", "os_h
 
 
 class Undelete:
-    """Takes images out of the trash."""
+    """Restores deleted images from the trash, or purges them from it."""
 
     def __init__(self, images: Images, trash: Trash, deletions: Deletions, own: OwnStores, garbage: Garbage) -> None:
         self._images = images
@@ -39,8 +39,12 @@ class Undelete:
         self._garbage = garbage
 
     async def undelete(self, uuid: str) -> Image:
-        """The new image. Raises NotFound, Conflict if the image or another one has the data, or they are gone, and
-        Degraded while it is not known whether the image was undeleted before: this database may be an older copy."""
+        """Create a new image from the deleted image `uuid` in the trash, and return it.
+
+        Raises NotFound, or Conflict if the data are gone, corrupt or owned by an existing image. Raises Degraded until
+        the gateway has caught up with the registry, because this database may be an older copy that lacks an earlier
+        undelete.
+        """
         locations = self._trashed(self._images.store.read(), uuid)["locations"]
         if not (self._garbage.has_caught_up() or all(self._garbage.is_unsent(at["key"]) for at in locations)):
             raise Degraded(
@@ -72,7 +76,9 @@ class Undelete:
         return image
 
     async def purge(self, uuid: str) -> TrashRow:
-        """Remove the data now, without waiting for the end of the delay."""
+        """Remove a deleted image's data before their retention period ends, and return its former entry in the
+        trash.
+        """
         with self._images.store.transaction() as txn:
             trashed = self._trashed(txn, uuid)
             self._deletions.purge(txn, trashed, PURGED)
@@ -114,7 +120,9 @@ class Undelete:
 
 
 def _own(location: Location) -> Location:
-    """The location as this zone names it. Another one may have put the data here."""
+    """Return the location as an active, permanent copy of this zone, even if another zone or prefetch stored the
+    data.
+    """
     return cast(
         "Location",
         {name: value for name, value in location.items() if name not in ("placed_by", "prefetched")}

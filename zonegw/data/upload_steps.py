@@ -26,7 +26,7 @@ from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, Quot
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location, Signature, StoredLocation, UploadRow, signature_in
 
-# What the end of an upload must know of its beginning.
+# The image's fields that are recorded when an upload begins, for use during it and for the checks at its end.
 _REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "created_at", "home_zone")
 
 
@@ -36,11 +36,15 @@ class NewImage(msgspec.Struct):
 
 
 class Upload(msgspec.Struct):
-    """What a client asks for; it has announced `size` and `md5`. The `changes` are made together with the data, and not
-    at all if the upload fails. So is a `new` image. Data that are staged wait for an import.
+    """A client's request to upload or stage the data of an image.
 
-    `is_measured`: the client has stated the size of its whole file, not only the length of this body. A stated size of
-    0 may also mean that it is unknown. `is_repeated`: the balancer has seen an attempt that no gateway answered."""
+    `size` and `md5` are what the client announced. `changes` are applied, and a `new` image is created, only if the
+    upload succeeds. Staged data wait for an import.
+
+    `is_measured` means that the client stated the size of its whole file, not only the length of this body; a stated
+    size of 0 may also mean unknown. `is_repeated` means that the load balancer saw an earlier attempt that no gateway
+    responded to.
+    """
 
     request: Request
     uuid: str
@@ -55,7 +59,9 @@ class Upload(msgspec.Struct):
 
     @property
     def may_be_a_rest(self) -> bool:
-        """Whether a part of the client's file would pass for all of it."""
+        """Whether this upload could be a truncated retry that neither a checksum nor a stated file size would
+        expose.
+        """
         return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
     @property
@@ -68,6 +74,8 @@ class Upload(msgspec.Struct):
 
 
 class BeginUpload(Step[Grant]):
+    """The step that admits an upload, and records its data key in the ledger."""
+
     ticket: Ticket
     upload: Upload
     wait_s: float = Step.patience_s
@@ -78,7 +86,11 @@ class BeginUpload(Step[Grant]):
 
 
 class NoteAttempt(Step[None]):
-    """What a gateway has learnt of its attempt. If this is lost, only a client that states its size can try again."""
+    """The step that records the length or the first bytes' hash of an upload attempt, to compare retries with it.
+
+    If this step is lost, a client can retry only if it proves that its data are complete, as by stating the file's
+    size.
+    """
 
     patience_s: ClassVar[float] = 0.0
 
@@ -87,8 +99,11 @@ class NoteAttempt(Step[None]):
 
 
 class FinishUpload(Step[dict[str, Any] | None]):
-    """`before` is the image of the grant. The result is the image as its client sees it; None if the step is repeated
-    after a delete."""
+    """The step that activates an image with its uploaded data, or records the data as staged.
+
+    `before` is the image as it was when the upload began. The result is the image as the client sees it, or None if the
+    step is repeated after the image was deleted.
+    """
 
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
     changes_image: ClassVar[bool] = True
@@ -101,7 +116,7 @@ class FinishUpload(Step[dict[str, Any] | None]):
 
 
 class UploadSteps:
-    """Takes the steps."""
+    """The leader's handlers for the steps that begin and finish an upload."""
 
     def __init__(
         self, images: Images, ledger: Ledger, leases: Leases, stores: StoreNames, inspection: InspectionRules
@@ -124,7 +139,8 @@ class UploadSteps:
             await self._leases.contest(upload.uuid, step.ticket)
         try:
             return self._grant(step)
-        except (BodyTooLarge, MaybeARest, QuotaExceeded, StorageFull, Unavailable):  # a rest might be admitted
+        # Record a refused attempt too, or its truncated retry might be admitted.
+        except (BodyTooLarge, MaybeARest, QuotaExceeded, StorageFull, Unavailable):
             if upload.may_be_a_rest and self._store.is_writable:
                 with self._store.transaction() as txn:
                     _note_begin(txn, step)
@@ -163,7 +179,7 @@ class UploadSteps:
         return self._images.writable(txn, upload.request.who, upload.uuid, action)
 
     def _uploadable(self, txn: Txn, upload: Upload) -> Image:
-        """The image with the attributes that it will have."""
+        """Check that the upload is allowed, and return the image with the attributes that it will have afterwards."""
         images = self._images
         who = upload.request.who
         if upload.new is not None:
@@ -210,7 +226,11 @@ class UploadSteps:
         return dict(images.show_written(upload.request.who, image))
 
     def _give_or_discard(self, step: FinishUpload) -> tuple[Image, int]:
-        """A refusal is final: a late copy of the step must not succeed after it."""
+        """Attach the uploaded data to the image, and return the image and the write's queue position (0 for staged
+        data).
+
+        After a refusal the data are discarded, so that a delayed duplicate of the step can't succeed.
+        """
         try:
             with self._store.transaction(grows=bool(step.upload.changes or step.upload.new)) as txn:
                 self._arrivals.finish(txn, step.ticket)
@@ -225,7 +245,7 @@ class UploadSteps:
             raise
 
     def _recipient(self, txn: Txn, step: FinishUpload) -> Image:
-        """The image, created or changed as the client has asked."""
+        """Return the image that gets the uploaded data, after creating or updating it as the upload requests."""
         images = self._images
         upload = step.upload
         request = step.upload.request
@@ -285,7 +305,10 @@ def _signature(image: Image, upload: Upload) -> Signature | None:
 
 
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
-    """Returns the failed attempt whose rest this one may be. What later ones must show only gets stricter."""
+    """Record the start of an upload attempt, and return the earlier failed attempt that it may be a retry of.
+
+    The recorded requirements for later attempts only ever get stricter.
+    """
     uuid = step.upload.uuid
     size = step.upload.size
     if (earlier := attempts.get(txn, uuid)) is None and step.upload.is_repeated and size != 0:

@@ -1,1 +1,1 @@
-"""Who a request comes from: static tokens, and Keystone's also while Keystone can't be reached."""
+"""Authenticates clients by static tokens and by Keystone's tokens, even while Keystone is unreachable."""

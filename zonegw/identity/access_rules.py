@@ -1,7 +1,7 @@
-"""Paths in the access rules of Keystone's application credentials.
+"""Matches request paths against the access rules of Keystone's application credentials.
 
-Every user writes such rules, so a path is matched in a time that grows with its length alone. A regular expression
-could take days. All ways to match are followed at once, as the bits of a number.
+Any user can write such rules, and a backtracking regular expression could take days. So all ways to match are followed
+at once, as the bits of an integer, and the time is linear in the length of the path.
 """
 
 from __future__ import annotations
@@ -14,7 +14,11 @@ _PATH_CHARS_MAX = 2048  # no path of the Images API is as long
 
 
 class _Rule(NamedTuple):
-    """Bit n of a mask stands for the n-th part of the rule: a character, one segment, or anything."""
+    """The path pattern of an access rule, compiled into bit masks.
+
+    Bit n of a mask is set if the pattern's n-th part is of that kind: a given character, a wildcard for one path
+    segment, or a wildcard for anything.
+    """
 
     parts: int
     characters: dict[str, int]
@@ -23,7 +27,7 @@ class _Rule(NamedTuple):
 
 
 def matches(rule: str, path: str) -> bool:
-    """Whether a path fits a rule, in which `*` and {name} stand for one segment and `**` for any number."""
+    """Return whether `path` matches `rule`, in which `*` and {name} stand for one segment and `**` for any number."""
     if len(path) > _PATH_CHARS_MAX:
         return False
     parts, characters, segments, anything = _parsed(rule)

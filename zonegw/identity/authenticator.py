@@ -1,4 +1,4 @@
-"""From the headers of a request to the identity of its client."""
+"""Determines a client's identity from the tokens in its request headers."""
 
 import asyncio
 import time
@@ -26,7 +26,10 @@ _TOKEN_CHARS_MAX = 8192
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What a request shows of its sender, who is known by an address or an earlier token. `path` is decoded."""
+    """The parts of a request that authentication needs.
+
+    `sender` identifies the client for fair queueing, by its address or an earlier token. `path` is percent-decoded.
+    """
 
     sender: str
     token: str | None
@@ -37,7 +40,7 @@ class Credentials:
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """`is_cached`: Keystone could not be asked, and has confirmed the token before."""
+    """An authenticated client. `is_cached` means that Keystone was unavailable, so an earlier validation was used."""
 
     identity: Identity
     is_cached: bool = False
@@ -45,7 +48,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """A token in memory. `asked_at` is on the running clock."""
+    """A validated token in the in-memory cache. `asked_at` is the time of the validation, on the monotonic clock."""
 
     seen: SeenToken
     client: Client
@@ -53,7 +56,7 @@ class _Known:
 
 
 class Authenticator:
-    """The configured methods, tried in order: static tokens, Keystone, none."""
+    """Authenticates requests with the configured methods, in this order: static tokens, Keystone, no authentication."""
 
     def __init__(self, auth: Auth, keystone: "KeystoneTokens | None" = None) -> None:
         self._tokens = TokenFile(auth.tokens_file) if "tokens" in auth.methods and auth.tokens_file else None
@@ -65,21 +68,27 @@ class Authenticator:
 
     @property
     def problem(self) -> str | None:
-        """Why Keystone can't be asked now."""
+        """The reason why Keystone can't validate tokens now, or None."""
         return None if self._keystone is None else self._keystone.keystone.problem
 
     def tokens_file_problem(self) -> str | None:
         return None if self._tokens is None else self._tokens.problem()
 
     def known(self, token: str | None) -> Client | None:
-        """The client of a request without a service token, if that is certain at once. Otherwise use `identify`."""
+        """Return the client for a token that needs no request to Keystone. After None, the caller must use `identify`.
+
+        This fast path is only for requests without a service token.
+        """
         if not token:
             return None
         client = self._static(token) or (self._keystone.known(token) if self._keystone else None)
         return self._mapped(client) if client and self._projects else client
 
     async def identify(self, shown: Credentials) -> Client:
-        """The client. Raises Unauthenticated, Forbidden, and Unavailable if Keystone must be asked and can't be."""
+        """Authenticate a request, and return its client.
+
+        Raises Unauthenticated, Forbidden, or Unavailable if Keystone is needed and can't validate the token.
+        """
         try:
             client = await self._identify(shown)
         except Unauthenticated as error:
@@ -111,10 +120,10 @@ class Authenticator:
 
 
 class KeystoneTokens:
-    """Clients with Keystone's tokens.
+    """Authenticates clients by their Keystone tokens, and caches the results.
 
-    An answer of Keystone is used for `token_cache_max_s`. While Keystone can't be asked, a token that it has confirmed
-    stays good until its end, for at most `offline_token_max_h`.
+    A validation is reused for `token_cache_max_s`. While Keystone is unavailable, a token that it has validated stays
+    valid until it expires, but at most for `offline_token_max_h` after the validation.
     """
 
     def __init__(
@@ -138,7 +147,9 @@ class KeystoneTokens:
         self.challenge = f'Keystone uri="{config.url}"'
 
     def known(self, shown: str) -> Client | None:
-        """The client, if Keystone has confirmed the token lately and it is good for every request."""
+        """Return the client if its token was validated recently, is project-scoped and has no access rules; else
+        None.
+        """
         known = self._fresh(unquote(shown), by_service=False)
         if known is None or known.seen["project"] is None or known.seen["access_rules"] is not None:
             return None
@@ -151,7 +162,10 @@ class KeystoneTokens:
         return known if self._is_current(known.seen, by_service=by_service) else None
 
     async def identify(self, shown: Credentials) -> Client:
-        """The client. Raises Unauthenticated, Forbidden, Unavailable."""
+        """Validate the request's user token and any service token, and return the client.
+
+        Raises Unauthenticated, Forbidden or Unavailable.
+        """
         if shown.service_token is None:
             return await self._permitted(shown, frozenset())
         try:
@@ -168,7 +182,10 @@ class KeystoneTokens:
         return replace(client, identity=replace(client.identity, service=sender))
 
     async def _permitted(self, shown: Credentials, service_roles: frozenset[str]) -> Client:
-        """The client, for whom a service with these roles may have sent the request."""
+        """Validate the user's token, check its scope and access rules, and return the client.
+
+        `service_roles` are the roles of the request's service token, if it has one.
+        """
         by_service = not self._service_roles.isdisjoint(service_roles)
         known = await self._find(shown.token or "", shown.sender, by_service=by_service)
         if known.seen["project"] is None:
@@ -181,13 +198,15 @@ class KeystoneTokens:
         return replace(known.client, identity=replace(known.client.identity, service_roles=service_roles))
 
     async def _find(self, shown: str, sender: str, *, by_service: bool) -> _Known:
-        """What is known about a token. `by_service`: it may have expired."""
+        """Validate a token from the cache or with Keystone. With `by_service`, a recently expired token is accepted
+        too.
+        """
         token = unquote(shown)
         if (known := self._fresh(token, by_service=by_service)) is not None:
             return known
         if len(token) > _TOKEN_CHARS_MAX or not token.isascii() or not token.isprintable():
             raise Unauthenticated("the X-Auth-Token is not valid")
-        # Requests that arrive together ask Keystone once.
+        # Concurrent requests with the same token share one validation.
         asking = self._asking.get((token, by_service))
         if asking is None:
             asking = self._asking[token, by_service] = asyncio.create_task(self._ask(token, sender, by_service))
@@ -204,7 +223,7 @@ class KeystoneTokens:
             return self._remembered(token, key, by_service)
         if seen is None:
             before = self._known.pop(token, None)
-            # One that has only expired may come again with a service token.
+            # Keep the record of a token that has merely expired: it may come again with a service token.
             if before is None or before.seen["expires_at"] > self._now_us():
                 await self._seen.ready()
                 self._seen.drop(key)
@@ -217,7 +236,10 @@ class KeystoneTokens:
         return known
 
     def _remembered(self, token: str, key: bytes, by_service: bool) -> _Known:
-        """What Keystone said before. Raises Unavailable, Unauthenticated."""
+        """Validate a token by Keystone's earlier response, while Keystone is unavailable.
+
+        Raises Unavailable if there is no recent enough response, or Unauthenticated if the token has expired.
+        """
         known = self._known.get(token)
         seen = known.seen if known is not None else self._seen.get(key)
         latest = self._now_us() - round(self._config.offline_token_max_h * _HOUR_US)
@@ -244,7 +266,7 @@ class KeystoneTokens:
         )
 
     async def close(self) -> None:
-        """End the requests under way."""
+        """Cancel the running validations, and close the connections to Keystone."""
         for asking in list(self._asking.values()):
             asking.cancel()
         await self.keystone.close()

@@ -23,20 +23,24 @@ from zonegw.records import Image, TrashRow
 
 logger = logging.getLogger(__name__)
 
-# Counting reads every image with data here, so it rests about 200 times as long as that takes.
+# Counting reads every image with data here, so the pause between two counts is about 200 times as long as a count.
 LOOK_S = 5.0
 _REST_PER_ROW_S = 0.01
 _ROWS_AT_ONCE = 128
 _PROJECTS_AT_ONCE = 50
 _NAMED_MAX = 10
-# Keystone is asked again about a project that it has; and about others, at most one a second.
+# How long a result is cached for a project that Keystone has, and at least for one that it lacks. On average, at most
+# one missing project is checked again per second.
 _PRESENT_S = 86_400.0
 AGAIN_S = 60.0
 
 
 class CopyOwners:
-    """`doubted` are the projects that this zone's Keystone lacks, or about which it has not answered; None until the
-    first look. `problem` names them."""
+    """Checks that the projects whose copies this zone holds exist in this zone's Keystone.
+
+    `doubted` holds the projects that Keystone lacks or has not confirmed, and is None before the first check. `problem`
+    names them for the status.
+    """
 
     def __init__(self, db: Database, keystone: Keystone | None) -> None:
         config = db.config
@@ -51,7 +55,7 @@ class CopyOwners:
         # The projects of copies that were owed or made since the last count began.
         self._noted: set[str] = set()
         self._wake = asyncio.Event()
-        # By owner: whether Keystone has its project, and when it said so.
+        # By owner: whether Keystone has its project, and when that was checked.
         self._answers: dict[str, tuple[bool, float]] = {}
         self._refusal = ""
         self._retry_at = 0.0
@@ -59,7 +63,9 @@ class CopyOwners:
         self.doubted: set[str] | None = None if self.is_on else set()
 
     def note(self, image: Image) -> None:
-        """The registry has sent this image. If it brings a new project here, Keystone is asked at once."""
+        """Note the projects of an image from the registry that has or will get a copy here. New ones are checked at
+        once.
+        """
         is_here = self._zone in replicas.of(image) or any(at["zone"] == self._zone for at in image["locations"])
         for project in self._projects_of(image) if self.is_on and is_here else ():
             self._noted.add(project)
@@ -67,7 +73,7 @@ class CopyOwners:
                 self._wake.set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Periodically count the copies by project, and look those projects up in Keystone. Runs until cancelled."""
         count_at = 0.0
         while True:
             self._wake.clear()
@@ -88,8 +94,11 @@ class CopyOwners:
                     await self._wake.wait()
 
     def _projects_of(self, image: Image) -> set[str]:
-        """Who must be able to log in, if it is another zone's image that not everyone may see: its owner, and the
-        project of the server that an administrator has backed up."""
+        """Return the projects that must be able to log in here to use this zone's copy of the image.
+
+        They are the image's owner and, for an administrator's backup, the server's project. There are none for this
+        zone's own images, or for images that everyone may see.
+        """
         is_own = image["home_zone"] == self._zone and self._zone not in replicas.of(image)
         if is_own or image["visibility"] in ("public", "community"):
             return set()
@@ -97,9 +106,12 @@ class CopyOwners:
         return {project for project in (image["owner"], of_server) if project is not None}
 
     async def _count(self) -> Counter[str]:
-        """The copies by project, with last copies in the trash. A project whose copies are only owed has 0."""
+        """Count this zone's copies by project, including last copies in the trash.
+
+        A project whose copies are all still in the replication backlog is included with 0.
+        """
         copies: Counter[str] = Counter()
-        # The backlog comes first: a copy that leaves it has a row of the owners.
+        # Read the backlog first: a copy that leaves it meanwhile is then found in the table `owners`.
         for table, prefix in (("meta", replicas.BACKLOG), (owners.TABLE, b"")):
             start = prefix
             end = prefix + b"\xff" * 64
@@ -129,7 +141,10 @@ class CopyOwners:
             self._refusal, self._retry_at = str(error), time.monotonic() + AGAIN_S
 
     def _unconfirmed(self) -> tuple[list[str], list[str]]:
-        """The projects that Keystone lacks, and the unmapped ones without an answer; those with most copies first."""
+        """Return the projects that Keystone lacks, and the projects that are neither checked nor in `[auth.projects]`.
+
+        Both lists start with the project that has the most copies.
+        """
         ranked = sorted(self._copies, key=lambda owner: (-self._copies[owner], owner))
         answers = self._answers
         absent = [owner for owner in ranked if owner in answers and not answers[owner][0]]

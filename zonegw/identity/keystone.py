@@ -1,4 +1,4 @@
-"""Keystone's answers about tokens.
+"""The gateway's Keystone client: it validates tokens, and reads projects, limits and the service catalogue.
 
 A request needs the gateway's own token, which is renewed when Keystone refuses it.
 """
@@ -32,20 +32,20 @@ from zonegw.stores.secret import secret
 logger = logging.getLogger(__name__)
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]
-# All limits of 30,000 projects.
+# Enough for all limits of 30,000 projects.
 _LIMITS_MAX_BYTES = 32 << 20
 # Access rules of one token for this service. They are kept with the token and matched at each of its requests, and
 # any user can write thousands.
 _RULES_MAX = 64
 _RULES_MAX_CHARS = 4096
-# No client waits for requests with a token of the whole system.
+# The timeout of requests other than token validations. It is long, because no client waits for its end.
 _SYSTEM_WAIT_S = 60
 _LOGIN_RETRY_MAX_S = 30
 T = TypeVar("T")
 
 
 class KeystoneAway(Exception):
-    """Keystone can't be asked now; the message has the reason, for operators."""
+    """Keystone is unreachable, or refuses this gateway's requests. The message gives operators the reason."""
 
 
 class _Domain(msgspec.Struct):
@@ -87,8 +87,8 @@ class _Shown(msgspec.Struct):
     project: _Project
 
 
-# Not found, or a request that Keystone or the web server before it can't read because of the token. 403: the trust or
-# the user behind it has lost what it delegates.
+# The statuses that mean an invalid token: it was not found, or it makes the request unreadable for Keystone or its web
+# server. With 403, the trust or its user has lost the delegated roles.
 _NO_TOKEN = (400, 403, 404, 413, 414, 431)
 # What a 403 names if it is this gateway's account that may not check tokens.
 _RULE = b"identity:validate_token"
@@ -106,7 +106,7 @@ class _Service(msgspec.Struct):
 
 
 class Keystone:
-    """The requests to one Keystone. After one without an answer there is a pause, in which none is sent."""
+    """A client of one Keystone. After Keystone has failed, token validations fail at once for `retry_s` seconds."""
 
     def __init__(
         self, config: KeystoneAuth, requests_max: int, *, now_us: Callable[[], int], clock: Callable[[], float]
@@ -122,12 +122,13 @@ class Keystone:
         self.problem: str | None = None
 
     async def ask(self, token: str, *, sender: str, allow_expired: bool) -> SeenToken | None:
-        """What Keystone says about a token; None: it is not valid. No `sender` can take all places for questions.
+        """Validate a token with Keystone, and return its details, or None if it is invalid.
 
-        Raises KeystoneAway, Forbidden, Unavailable.
+        Concurrent validations are bounded, and no single `sender` can take all slots. Raises KeystoneAway, Forbidden or
+        Unavailable.
         """
         self._check_pause()
-        # A full queue is not as if Keystone were away: then anybody could make revoked tokens valid again.
+        # A full queue must not count as an outage of Keystone, or any client could make revoked tokens valid again.
         async with self._places.place(sender):
             self._check_pause()
             return await self._noted(self._asked(token, allow_expired))
@@ -137,7 +138,10 @@ class Keystone:
             raise KeystoneAway(self.problem)
 
     async def keep_logged_in(self) -> None:
-        """Never returns. An operator learns of a wrong account at start, and not when the first client is refused."""
+        """Log in to Keystone whenever the gateway has no token of its own. Runs until cancelled.
+
+        So an operator learns of a wrong account at the start, and not when the first client is refused.
+        """
         backoff = Backoff(self._config.retry_s, _LOGIN_RETRY_MAX_S)
         while True:
             if self._own is None:
@@ -147,7 +151,9 @@ class Keystone:
             await asyncio.sleep(backoff.next_s())
 
     async def _noted(self, request: Awaitable[T]) -> T:
-        """The result of a request. `problem` says whether it failed; raises KeystoneAway."""
+        """Await a request to Keystone with a timeout, and record its failure or success in `problem`. Raises
+        KeystoneAway.
+        """
         try:
             async with asyncio.timeout(self._config.wait_max_s):
                 found = await request
@@ -186,7 +192,9 @@ class Keystone:
         raise AssertionError("the second attempt returns or raises")
 
     async def _about(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
-        """What Keystone says about a token, or the status of its refusal."""
+        """Send one validation request, authorized by the gateway's token `own`. Return the details, or the error
+        status.
+        """
         headers = {"X-Auth-Token": own, "X-Subject-Token": token, "OpenStack-Identity-Access-Rules": "1.0"}
         url = f"{self._config.url}/auth/tokens"
         async with self._http().get(url, headers=headers, params=params, allow_redirects=False) as answer:
@@ -199,12 +207,15 @@ class Keystone:
             return answer.status
 
     async def _check_itself(self, own: str) -> None:
-        """One strange token must not make Keystone count as away for all others. Raises if it is."""
+        """Check that Keystone works by validating the gateway's own token, and raise if it doesn't.
+
+        So one client's unusual token can't make Keystone count as unavailable for all others.
+        """
         if isinstance(found := await self._about(own, own, {"nocatalog": "1"}), int):
             raise ConnectionError(f"it answered {found}")
 
     async def as_system(self, *paths: str) -> list[bytes]:
-        """The answers to GET requests with a token of the whole system. Raises KeystoneAway."""
+        """GET each path with a system-scoped token, and return the response bodies. Raises KeystoneAway."""
         async with self._patiently():
             token = await self._system_token()
             return [await self._got(path, token) for path in paths]
@@ -223,8 +234,10 @@ class Keystone:
         }
 
     async def has_projects(self, ids: list[str]) -> list[bool]:
-        """For each ID, whether Keystone has an enabled project. The account's own token will do if it has the role
-        `admin`. Raises KeystoneAway."""
+        """Return, for each ID, whether Keystone has an enabled project with it. Raises KeystoneAway.
+
+        The gateway's usual token suffices if it has the role `admin`. Otherwise a system-scoped token is used.
+        """
         async with self._patiently():
             token = await self._logged_in()
             with contextlib.suppress(PermissionError):
@@ -233,7 +246,7 @@ class Keystone:
             return [await self._has_project(one, token) for one in ids]
 
     async def _has_project(self, project: str, token: str) -> bool:
-        if not re.fullmatch(r"[\w-]+", project, re.ASCII):  # an owner can be any text, and must not change the path
+        if not re.fullmatch(r"[\w-]+", project, re.ASCII):  # an owner can be any string, and must not change the path
             return False
         url = f"{self._config.url}/projects/{project}"
         headers = {"X-Auth-Token": token}
@@ -269,7 +282,7 @@ class Keystone:
 
     def _read(self, body: bytes) -> SeenToken:
         token = msgspec.json.decode(body, type=_Answer).token
-        if len(token.roles) > ROLES_MAX:  # a command to the registry has no room for more
+        if len(token.roles) > ROLES_MAX:  # a command to the registry can't carry more
             raise Forbidden(
                 f"the token has {len(token.roles)} roles, and a gateway accepts {ROLES_MAX}: use one with fewer"
             )
@@ -287,7 +300,9 @@ class Keystone:
         }
 
     def _for_this_service(self, rules: list[AccessRule]) -> list[AccessRule]:
-        """The rules that can permit a request here. Raises Forbidden if they are too many or too long."""
+        """Return the access rules that apply to the image service. Raises Forbidden if they are too many or too
+        long.
+        """
         service = self._config.service_type
         rules = [rule for rule in rules if rule["service"] == service]
         chars = sum(len(rule["method"]) + len(rule["path"]) for rule in rules)
@@ -326,5 +341,5 @@ class Keystone:
 
 
 def _microseconds(time: datetime) -> int:
-    """Since 1970, and 0 for earlier times. Without an offset the time is UTC, as all of Keystone's are."""
+    """Convert a time to microseconds since 1970, or to 0 if it is earlier. A naive time is UTC, as in Keystone."""
     return max(0, round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000))

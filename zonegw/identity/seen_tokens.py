@@ -1,4 +1,4 @@
-"""Keystone's tokens that this gateway has seen, for the time in which Keystone can't be asked.
+"""Stores the tokens that Keystone has validated, so that they keep working while Keystone is unreachable.
 
 tokens      SHA-256 of the token          -> SeenToken
 tokens_due  end in microseconds, SHA-256  -> nothing
@@ -10,14 +10,14 @@ from zonegw.database.store import Store, Txn, u64
 from zonegw.errors import StorageFull
 from zonegw.records import SeenToken
 
-# Dropped with each new one, so that the table shrinks faster than it grows.
+# How many old tokens may be dropped with each new one, so that the table shrinks faster than it grows.
 _DROPPED_MAX = 2
-# New ones that wait for a slow commit. Further ones are remembered when Keystone confirms them again.
+# How many new tokens may wait for a slow commit. Further tokens are stored when Keystone validates them again.
 _WAITING_MAX = 1000
 
 
 class Seen(Protocol):
-    """Where a zone keeps them; see `SeenTokens`."""
+    """The interface to a zone's stored token validations. `SeenTokens` documents the methods."""
 
     async def ready(self) -> None: ...
 
@@ -29,7 +29,7 @@ class Seen(Protocol):
 
 
 class SeenTokens:
-    """At most `tokens_max` rows. Nothing waits until they are on the disk."""
+    """Stores up to `tokens_max` token validations in the zone's database. Writes don't wait for the disk."""
 
     def __init__(self, store: Store, tokens_max: int) -> None:
         self._store = store
@@ -41,12 +41,14 @@ class SeenTokens:
         await self._store.ready()
 
     def get(self, key: bytes) -> SeenToken | None:
-        """What Keystone said last, if it confirmed the token."""
+        """Return the last successful validation of the token whose SHA-256 hash is `key`, if one is stored."""
         found: SeenToken | None = self._store.read().row("tokens", key)
         return found
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
-        """Remember a token, and drop some of those that ended before this time."""
+        """Store a token's validation, and drop a few tokens that expired before `ended_before` (microseconds since
+        1970).
+        """
         if self._waiting < _WAITING_MAX:
             self._waiting += 1
             self._store.when_ready(lambda: self._put(key, seen, ended_before))

@@ -39,21 +39,24 @@ NAME_CHARS_MAX = 255
 ROLES_MAX = 64
 _HIERARCHY = ("admin", "manager", "member", "reader")
 _KEYS = ("sha256", *_LISTED)
-# Unknown keys with which their writer wants to end a token.
+# Patterns of unknown keys that were probably meant to expire or disable a token.
 _MEANS_END = re.compile(r"(?i)(?<![a-z])(end(?!point)|exp(?!l)|ttl|days)|until|valid|life|after|deadline|timeout")
 _MEANS_ON = ("enabled", "active", "valid")
 _MEANS_OFF = ("disabled", "revoked", "expired", "inactive", "deleted")
 
 
 class Grant(NamedTuple):
-    """What a token stands for, and until when."""
+    """The identity that a static token authenticates, and the token's expiry in seconds since 1970."""
 
     identity: Identity
     ends_s: int
 
 
 class TokenFile:
-    """Static tokens by digest. Raises ConfigError if the file is invalid at the start."""
+    """Looks up static tokens in the token file, and reloads the file when it changes.
+
+    The constructor raises ConfigError if the file is invalid.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -63,7 +66,7 @@ class TokenFile:
         self._reload(first=True)
 
     def problem(self) -> str | None:
-        """For the status, which needs no token: so it quotes nothing of the file."""
+        """Return a status message if the token file is unusable. The status needs no token, so it quotes no content."""
         self._reload()
         if self._is_usable:
             return None
@@ -93,7 +96,7 @@ class TokenFile:
             if first:
                 raise _unusable(error) from error
             self._is_usable = False
-            if isinstance(error, OSError):  # the file may come back unchanged
+            if isinstance(error, OSError):  # the file may reappear unchanged
                 self._stamp = None
             logger.error("the token file can't be read, its earlier tokens stay valid: %s", cause_of(error))
 
@@ -103,7 +106,7 @@ def digest(token: str) -> str:
 
 
 def read_tokens(path: Path) -> dict[str, Grant]:
-    """As `parse_tokens`, from a file."""
+    """Read the token file, and return its grants by token digest. Raises ConfigError."""
     try:
         return parse_tokens(typed_files.decoded(path.read_bytes(), path), path)
     except (OSError, ConfigError) as error:
@@ -116,7 +119,10 @@ def _unusable(error: OSError | ConfigError) -> ConfigError:
 
 
 def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
-    """Grants by token digest. Raises ConfigError, and warns of mistakes with which the file can be used."""
+    """Parse the content of a token file, and return its grants by token digest.
+
+    Raises ConfigError, and warns of mistakes that leave the file usable.
+    """
     document = typed_files.parse_json(text, path)
     with mistakes.in_file(path, lambda: typed_files.json_lines(text)):
         rows = document.get("tokens") if isinstance(document, dict) else None
@@ -149,7 +155,7 @@ def _grants(rows: Iterable[Any]) -> dict[str, Grant]:
 
 
 def _grant(row: Any, key: str) -> Grant:
-    """The grant of one row. Raises ConfigError."""
+    """Validate one entry of the token file, which messages call `key`, and return its grant. Raises ConfigError."""
     if not isinstance(row, dict):
         raise ConfigError(f"{key} must be an object with sha256, user, project and roles")
     ends_s = _end(row, key)
@@ -190,7 +196,10 @@ def _roles(written: Any, key: str) -> list[str]:
 
 
 def _end(row: dict[str, Any], key: str) -> int:
-    """When the token ends. Warns of unknown keys, and obeys those that are meant to end it."""
+    """Return the expiry of a token file's entry, in seconds since 1970.
+
+    Warns of unknown keys, but honours those that seem meant to expire or disable the token.
+    """
     ends_s = row.get("ends_s", _ENDS_MAX_S)
     if not isinstance(ends_s, int) or not 0 <= ends_s <= _ENDS_MAX_S:
         hint = f"; did you mean {meant}?" if (meant := _seconds(ends_s)) else ""
@@ -214,7 +223,7 @@ def _end(row: dict[str, Any], key: str) -> int:
 
 
 def _seconds(value: Any) -> int:
-    """Seconds since 1970 of a number or an ISO 8601 time; 0 for anything else."""
+    """Convert a number or an ISO 8601 time to seconds since 1970. Return 0 if it is invalid or out of range."""
     try:
         if re.fullmatch(r"[0-9.]+", str(value)):
             seconds = float(value)
@@ -227,13 +236,18 @@ def _seconds(value: Any) -> int:
 
 
 def static_identity(user: str, project: str, roles: Iterable[str]) -> Identity:
-    """An identity without Keystone. The operator gives it the role `admin`, so that counts as in the admin project."""
+    """Build the identity of a client that Keystone has not authenticated.
+
+    Only the operator can give it the role `admin`, so that role also counts as being in the admin project.
+    """
     implied = with_implied(roles)
     return Identity(user, project, implied, scope=Scope(is_admin_project="admin" in implied))
 
 
 def with_implied(roles: Iterable[str]) -> frozenset[str]:
-    """The roles, with those that they imply in Keystone: an administrator is a manager, member and reader as well."""
+    """Return the roles plus those that they imply in Keystone: an administrator is also a manager, member and
+    reader.
+    """
     found = {role.lower() for role in roles}
     for position, role in enumerate(_HIERARCHY):
         if role in found:
@@ -254,12 +268,15 @@ def create_token(
 
 
 def list_tokens(path: Path) -> list[dict[str, Any]]:
-    """{"id", "name", "user", "project", "roles", "ends_s"} of each token. Raises ConfigError, OSError."""
+    """Return id, name, user, project, roles and ends_s of each token in the file. Raises ConfigError or OSError."""
     return [_listed(row) for row in _rows(path)]
 
 
 def revoke_token(path: Path, which: str) -> dict[str, Any]:
-    """Remove a token, given by its ID or itself, and return it as `list_tokens` does. Raises RuntimeError."""
+    """Remove a token from the file, and return its entry as `list_tokens` does.
+
+    `which` is the token's ID or the token itself. Raises RuntimeError if the file has no such token.
+    """
     with _changed(path) as rows:
         found = [row for row in rows if which == _digest_in(row)[:ID_CHARS] or digest(which) == _digest_in(row)]
         if not found:
@@ -284,7 +301,9 @@ def _rows(path: Path) -> list[dict[str, Any]]:
 
 @contextmanager
 def _changed(path: Path) -> Iterator[list[dict[str, Any]]]:
-    """The rows of the file. It is replaced with them when the block ends."""
+    """Yield the token file's entries for editing under a lock, and replace the file atomically if the block
+    succeeds.
+    """
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)  # others may change tokens at the same time
@@ -302,6 +321,6 @@ def _changed(path: Path) -> Iterator[list[dict[str, Any]]]:
             out.flush()
             os.fsync(out.fileno())
         fresh.replace(path)
-        os.fsync(directory)  # a revoked token must not come back after a power failure
+        os.fsync(directory)  # a revoked token must not reappear after a power failure
     finally:
         os.close(directory)

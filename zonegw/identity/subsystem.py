@@ -1,4 +1,4 @@
-"""What a gateway asks Keystone in the background, and what is wrong with tokens."""
+"""Runs the gateway's background requests to Keystone, and reports problems with authentication in the status."""
 
 from zonegw.database.subsystem import Database
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens

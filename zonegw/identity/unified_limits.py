@@ -1,6 +1,6 @@
-"""Unified limits: quotas that operators set in Keystone, for all projects and for single ones.
+"""Unified limits: quotas that operators set in Keystone, as defaults or for single projects.
 
-All of them are fetched from time to time. They are kept in the database for when Keystone can't be asked.
+All limits are fetched periodically. They are stored in the database, for use while Keystone is unreachable.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from zonegw.identity.keystone import Keystone, KeystoneAway
 
 logger = logging.getLogger(__name__)
 
-# In the table `meta`: limits by name, by project. EVERY are those for projects without their own.
+# The row of the table `meta` that holds the limits by project and name. The project EVERY has the defaults.
 _KEY = b"unified_limits"
 EVERY = ""
 Limits = dict[str, dict[str, int]]
@@ -41,7 +41,10 @@ class _Limit(msgspec.Struct):
 
 
 class _List(msgspec.Struct):
-    """Any of the three lists. Keystone cuts it at its `list_limit`, and has no further pages of limits."""
+    """Keystone's response with a list of services, registered limits or project limits.
+
+    Keystone truncates a list at its `list_limit`, and offers no further pages of limits.
+    """
 
     services: list[_Service] | None = None
     registered_limits: list[_Limit] | None = None
@@ -54,7 +57,7 @@ class _List(msgspec.Struct):
 
 
 class UnifiedLimits:
-    """The quotas of all projects: those of Keystone, and those of `rules` where it has none."""
+    """Provides each project's quotas: Keystone's unified limits, or the configured `rules` where Keystone has none."""
 
     def __init__(
         self,
@@ -74,7 +77,7 @@ class UnifiedLimits:
         self.problem: str | None = None
 
     def bound(self, project: str, name: str) -> int:
-        """The quota `name` of a project; UNBOUNDED where there is none."""
+        """Return the project's limit for the quota `name`, or UNBOUNDED if there is none."""
         project = self._projects.outward(project)
         for limits in (self._known.get(project, {}), self._known.get(EVERY, {})):
             if name in limits:
@@ -82,14 +85,15 @@ class UnifiedLimits:
         return self._rules.bound(project, name)
 
     async def run(self) -> None:
-        """Fetch the limits at start and every `keystone_refresh_s`, ten times as often after a failure; never
-        returns."""
+        """Fetch the limits at start and every `keystone_refresh_s`, or ten times as often after a failure, until
+        cancelled.
+        """
         while True:
             await self.refresh()
             await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._is_away else 1))
 
     async def refresh(self) -> None:
-        """Fetch the limits now. Those known before stay if Keystone can't be asked."""
+        """Fetch the limits from Keystone and store them. If that fails, the previous limits stay in force."""
         try:
             limits, is_cut = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
@@ -112,7 +116,7 @@ class UnifiedLimits:
             self._known = found
 
     async def _fetch(self) -> tuple[list[_Limit], bool]:
-        """The limits of this service, and whether Keystone has withheld some."""
+        """Fetch the image service's limits from Keystone. Return them, and whether Keystone truncated a list."""
         services, *lists = await self._lists(f"services?{urlencode({'type': self._service_type})}", *_LISTS)
         ours = {service.id for service in services.services or ()}
         if any(one.truncated for one in lists):
@@ -127,7 +131,9 @@ class UnifiedLimits:
         return [msgspec.json.decode(body, type=_List) for body in await self._keystone.as_system(*paths)]
 
     def _doubt(self, limits: list[_Limit]) -> str | None:
-        """Why the limits that hold may not be those that the operator has registered."""
+        """Return a warning if the limits in force may differ from what the operator meant to register, and else
+        None.
+        """
         chosen = self._rules.keystone_region
         regions = {limit.region_id for limit in limits}
         named = ", ".join(sorted(filter(None, regions)))
@@ -146,7 +152,11 @@ class UnifiedLimits:
 
 
 def _of_region(limits: list[_Limit], region: str) -> Limits:
-    """A limit of the region replaces one without a region. If none is named, the lowest of all regions does."""
+    """Return the limits that apply in `region`, by project and name.
+
+    A limit for the region overrides a limit without a region. If `region` is empty, the lowest limit of all regions
+    does.
+    """
 
     def rank(limit: _Limit) -> tuple[bool, bool, int]:
         return limit.region_id is not None, _value(limit) != UNBOUNDED, -_value(limit)

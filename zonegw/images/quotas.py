@@ -43,7 +43,7 @@ class Quotas:
         """Check that the project may have one more image. Raises QuotaExceeded.
 
         Like the other checks, this raises StorageFull if the zone's database is nearly full and the project has more
-        than half of all images.
+        than half of all images, by number or by size.
         """
         self._check(txn, project, COUNT, 1)
 

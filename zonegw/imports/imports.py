@@ -40,7 +40,7 @@ from zonegw.records import Attributes, Image, Signature, SignatureCheck, signatu
 
 logger = logging.getLogger(__name__)
 
-# How often useless staged data are looked for.
+# The interval of the search for staged data that can no longer be imported.
 SWEEP_S = 600
 FOR_CLONES = "copy_image_for_clones"
 _NOT_COPIED = "the image can be downloaded, but not copied"
@@ -61,10 +61,11 @@ class Wanted:
 
 
 class StartImport(Step[Signature | None]):
-    """Records the job with the ID `job`, which `holder` runs.
+    """The step that records a new import job with the ID `job`, to be run by the process `holder`.
 
-    With `verifies_signature`, the job of a signed image is recorded only with the `check` of its signature. Without
-    that, the result is the signature: the caller reads its certificate, and repeats the step."""
+    With `verifies_signature`, the job of a signed image is recorded only if `check` is for its signature. Otherwise the
+    result is the signature: the caller reads its certificate, and repeats the step.
+    """
 
     changes_image: ClassVar[bool] = True
 
@@ -78,7 +79,7 @@ class StartImport(Step[Signature | None]):
 
 
 class Imports:
-    """Requests for imports."""
+    """The use cases that validate, start and list image imports."""
 
     def __init__(
         self,
@@ -112,9 +113,12 @@ class Imports:
         *,
         within_write: bool = False,
     ) -> None:
-        """Acknowledge an import, which then runs in the background; `within_write`: as part of a write at the leader.
-        The certificate of a signed image is read with `tokens`. Raises Glance's errors, and Unavailable if Barbican or
-        all of the stores are unreachable."""
+        """Validate and record an import, which then runs in the background.
+
+        `within_write` means that the call is part of a write that is already running at the leader. The certificate of
+        a signed image is read with `tokens`. Raises the errors that Glance would, or Unavailable if Barbican or all
+        target stores are unreachable.
+        """
         holder = self._ingest.transfers.name
         step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, self._certificates.is_enabled)
         take = self._start if within_write else self._ingest.ask
@@ -134,9 +138,11 @@ class Imports:
     async def _signature_check(
         self, signature: Signature, wanted: Wanted, tokens: ClientTokens | None
     ) -> SignatureCheck:
-        """Read the signature's certificate. As in Glance, a refusal fails the job, and not the request.
+        """Fetch the certificate that verifies `signature`. As in Glance, a refusal fails the job and not the request.
 
-        A copy for clones gets Conflict instead of any failure, so that Nova downloads the image."""
+        For a copy into Ceph, which Nova requests in order to clone, any failure raises Conflict, so that Nova downloads
+        the image instead.
+        """
         if not self._is_for_clones(wanted):
             return await self._certificates.check_for(signature, tokens)
         try:
@@ -174,7 +180,10 @@ class Imports:
         return None if step.check and step.check["signature"] == signature else signature
 
     def _startable(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
-        """The stores that lack the data. Raises what forbids the import now."""
+        """Check that the client may start this import now, and return the target stores that still lack the data.
+
+        The list is empty if a running import already makes the wanted copies.
+        """
         images = self._images
         read = self._images.store.read()
         action = action_of(wanted.method)
@@ -186,21 +195,23 @@ class Imports:
         return [] if self._joins(image, wanted) else self._allowed(request, image, wanted)
 
     def _is_for_clones(self, wanted: Wanted) -> bool:
-        """Whether this is a copy into one RBD store of this zone."""
+        """Return whether the import copies an image into one Ceph store of this zone, as Nova requests before it
+        clones.
+        """
         if wanted.method == COPY_IMAGE and not wanted.all_stores and len(wanted.stores) <= 1:
             with suppress(BadRequest):
                 return self._stores.kind(self._stores.choose(next(iter(wanted.stores), None))) == "rbd"
         return False
 
     def _joins(self, image: Image, wanted: Wanted) -> bool:
-        """Whether a running import makes all the copies that are wanted. Raises what `_targets` does."""
+        """Return whether a running import already makes all the wanted copies. Raises the same errors as `_targets`."""
         job = self._jobs.latest(image["uuid"])
         if wanted.method != COPY_IMAGE or image["status"] != "active" or job is None or job.done:
             return False
         return {*job.stores, *map(store_name, job.placed)}.issuperset(self._targets(image, wanted))
 
     def check_new(self, request: Request, attributes: Attributes, wanted: Wanted) -> None:
-        """Raises what forbids an import into an image that is about to be created with these attributes."""
+        """Check that the import would be allowed for an image that is about to be created with these attributes."""
         new = {**attributes, "uuid": "", "status": "queued", "size": None, "locations": []}
         self._allowed(request, cast("Image", new), wanted)
 
@@ -244,7 +255,11 @@ class Imports:
             quotas.check_uploading(read, image["owner"])
 
     def _targets(self, image: Image, wanted: Wanted) -> list[str]:
-        """The stores that lack the data; those of this zone first, because they need no network."""
+        """Return the import's target stores that lack the data. This zone's come first, because they need no other
+        zone.
+
+        Raises Conflict for an unknown store, or BadRequest if a store that the client named already has the image.
+        """
         try:
             names = self._stores.names() if wanted.all_stores else [self._stores.choose(s) for s in wanted.stores]
         except BadRequest as error:
@@ -282,7 +297,7 @@ class Imports:
         )
 
     async def sweep(self) -> None:
-        """At the leader; never returns."""
+        """Periodically discard staged data that can no longer be imported. Runs at the leader until cancelled."""
         while True:
             try:
                 self._discard_useless()
@@ -305,6 +320,6 @@ class Imports:
     # Glance calls jobs tasks.
 
     def tasks(self, who: Identity, uuid: str | None = None) -> list[Job]:
-        """Jobs that `who` may see, newest first; only those of the image `uuid` if it is given."""
+        """Return the import jobs that `who` may see, newest first, optionally only those of the image `uuid`."""
         found = [job for job in self._jobs.committed() if who.is_admin or job.project == who.project]
         return [job for job in reversed(found) if uuid in (None, job.uuid)]

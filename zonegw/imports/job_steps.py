@@ -1,4 +1,4 @@
-"""The leader's part of a running import: it records the progress that the job's holder reports.
+"""The leader's part of a running import: it records the progress reported by the *holder*, the process that runs it.
 
 The holder numbers its steps, and the job keeps the last number. So a repeated or late step changes nothing.
 """
@@ -27,14 +27,14 @@ from zonegw.images.import_jobs import Job
 from zonegw.records import Image, StoredLocation, UploadRow
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
-# The methods whose data pass the steps of [import].
+# The import methods to which unpacking, conversion and property injection in [import] apply.
 WITH_STEPS = (GLANCE_DIRECT, WEB_DOWNLOAD)
-# No client waits, and a failure would discard the staged data.
+# Steps have no timeout: no client waits, and a failure would discard the staged data.
 _PATIENCE_S = math.inf
 
 
 class Progress(msgspec.Struct):
-    """A job after a step, with its image, unless that is deleted, and its staged data."""
+    """The leader's response to an import step: the updated job, its image (None if deleted), and its staged data."""
 
     job: Job
     image: dict[str, Any] | None
@@ -42,7 +42,7 @@ class Progress(msgspec.Struct):
 
 
 class Turn(msgspec.Struct):
-    """Names one step of a job."""
+    """The identity of one import step: the job's ID, the process that runs the job, and a sequence number."""
 
     job: str
     holder: str
@@ -70,14 +70,14 @@ class ImportInspected(JobStep):
 
 
 class ImportPlaced(JobStep):
-    """The store has the data: a copy, or the staged data themselves."""
+    """The step that reports that `store` now has the imported data, either as a new copy or as the staged data."""
 
     store: str
     placed: StoredLocation
 
 
 class ImportCopied(JobStep):
-    """The copier has given the image its location in the store."""
+    """The step that reports that the copier has copied the image into `store`, and has already added the location."""
 
     store: str
 
@@ -88,7 +88,7 @@ class ImportSkips(JobStep):
 
 
 class ImportRegisters(JobStep):
-    """Gives the placed data to the image."""
+    """The step that adds the locations that the import has written so far to the image."""
 
 
 class ImportEnds(JobStep):
@@ -96,13 +96,13 @@ class ImportEnds(JobStep):
 
 
 class ImportPauses(JobStep):
-    """The holder is stopping. That is no failure of the import."""
+    """The step that releases a job because its gateway is stopping. The interrupted run doesn't count as a failure."""
 
     has_begun: bool
 
 
 class ImportAdvances(Step[None]):
-    """Only for show: it has no number, and may get lost."""
+    """The step that updates the progress message that clients see. It has no sequence number, and may get lost."""
 
     patience_s: ClassVar[float] = 0.0
 
@@ -112,7 +112,7 @@ class ImportAdvances(Step[None]):
 
 
 class BeginImportData(Step[Grant]):
-    """For a copy in `store`; None: for staged data."""
+    """The step that admits an import's write of data into `store`, or into the staging area if `store` is None."""
 
     patience_s: ClassVar[float] = _PATIENCE_S
 
@@ -126,12 +126,15 @@ Fields = dict[str, Any]
 
 
 def action_of(method: str) -> str:
-    """The rule of the policy for an import method."""
+    """Return the name of the policy rule that authorizes an import method."""
     return ACTIONS.get(method, "modify_image")
 
 
 class JobSteps:
-    """Takes the steps. Each method returns the fields of the job that change."""
+    """The leader's handlers for the steps of running imports.
+
+    The methods that `_once` wraps return the fields of the job to change.
+    """
 
     def __init__(self, images: Images, ledger: Ledger, stores: StoreNames, rules: ImportRules) -> None:
         self._store = images.store
@@ -160,6 +163,7 @@ class JobSteps:
         }
 
     async def _once(self, change: Callable[[Txn, Job, Kind], Fields], step: Kind) -> Progress:
+        """Apply `change` to the job unless this step was already applied, and return the job's current state."""
         job = self._held(step.turn.job, step.turn.holder)
         if job.steps < step.turn.number:
             now = self._images.catalogue.now_us()
@@ -177,7 +181,7 @@ class JobSteps:
         return job
 
     def _request(self, job: Job) -> Request:
-        """The job changes the image in the name of the client that started it."""
+        """Return the request context in which the job changes the image on behalf of the client that started it."""
         return Request(self._images.policy.recognise(job.who), job.request_id)
 
     def _image(self, txn: Txn, job: Job) -> Image:
@@ -269,13 +273,17 @@ class JobSteps:
         return {"placed": [], "owned": job.owned + len(keys), "position": position, "registered": keys}
 
     def _injected(self, job: Job) -> Fields:
-        """They are the operator's, so property protections don't apply."""
+        """Return the properties that the operator's settings inject into the imported image, unless the client is
+        exempt.
+
+        Property protections don't apply to them.
+        """
         if {*map(str.lower, job.roles)} & {*map(str.lower, self._rules.inject_ignore_roles)}:
             return {}
         return {f"properties.{name}": value for name, value in self._rules.inject.items()}
 
     def _end(self, txn: Txn, job: Job, step: ImportEnds) -> Fields:
-        """Discard the data that did not get to the image."""
+        """Discard the imported data that the image doesn't own, and return the job's fields with its final status."""
         owned = self._images.catalogue.data_keys(txn, job.uuid)  # if an older copy of the database has the job
         self._garbage.discard(txn, [placed for placed in job.placed if placed["key"] not in owned])
         self._staged.discard(txn, job.uuid)

@@ -1,17 +1,20 @@
-"""How far a running import is, in words for its task."""
+"""Measures the progress of a running import, and formats it for the message of its task."""
 
 from collections.abc import AsyncIterator, Callable
 
 
 class Meter:
-    """Each advance calls `check_wanted`, which raises if the import must end."""
+    """Tracks the progress of an import's current activity; `str()` describes it.
+
+    Each update calls `check_wanted`, which raises if the import must stop.
+    """
 
     def __init__(self, check_wanted: Callable[[], None]) -> None:
         self._check_wanted = check_wanted
         self.begin("")
 
     def begin(self, activity: str, total: int | None = None) -> None:
-        """Without a `total`, bytes are counted."""
+        """Start measuring a new activity. Progress is shown as a percentage of `total`, or in MiB without a total."""
         self.activity = activity
         self._total = total
         self._done = 0

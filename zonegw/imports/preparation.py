@@ -1,6 +1,6 @@
-"""Import steps: staged data are unpacked, inspected, converted and inspected again before a store gets them.
+"""Prepares staged data for the data stores: unpacks, inspects and converts them, and inspects the result.
 
-The staged data stay as they are, so an import that is interrupted begins its steps again, at any gateway.
+The staged data stay unchanged, so an interrupted import can repeat the preparation at any gateway.
 """
 
 import asyncio
@@ -23,15 +23,15 @@ from zonegw.imports.workspace import Ended, ImportEnvironment, Workspace
 
 # The disk formats that are converted, with QEMU's names. An ISO is no disk, and ploop has no inspector.
 DRIVERS = {"raw": "raw", "qcow2": "qcow2", "vmdk": "vmdk", "vdi": "vdi", "vhd": "vpc", "vhdx": "vhdx"}
-# Of `qemu-img check`: no errors, only unused clusters, a format without checks.
+# The acceptable exit codes of `qemu-img check`: no errors, only leaked clusters, a format without checks.
 _SOUND = (0, 3, 63)
-# What qemu-img reads and writes is inspected whatever [inspection] excepts.
+# The input and output of qemu-img are always inspected, regardless of the exceptions in [inspection].
 _STRICT = InspectionRules()
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """Inspected data for the stores. `changed` is None if those are the staged ones."""
+    """The result of preparing an import's data. `changed` holds the unpacked or converted data; None if unchanged."""
 
     changed: Data | None
     formats: Formats
@@ -39,7 +39,10 @@ class Prepared:
 
 
 class Preparation:
-    """The steps of one import. `quota` is what its project may still store. Changed data last until `close`."""
+    """Unpacks, converts and inspects the staged data of one import.
+
+    `quota` is how much its project may still store. The resulting temporary files exist until `close`.
+    """
 
     def __init__(
         self, shop: ImportEnvironment, quota: Allowance | None, meter: Meter, sha512: str, staged: Data
@@ -56,7 +59,10 @@ class Preparation:
         self._space.free()
 
     async def run(self, formats: Formats, *, may_change: bool) -> Prepared:
-        """Raises BadRequest for data that are damaged or unsafe, and what `Workspace.run` does."""
+        """Inspect the staged data and, if `may_change`, unpack and convert them as the settings require.
+
+        Raises BadRequest for corrupt or unsafe data, and the errors of `Workspace.run`.
+        """
         disk = str(formats[0])
         wanted = self._rules.convert_to
         rules = self._shop.inspection
@@ -84,7 +90,10 @@ class Preparation:
         return inspection
 
     async def _check_raw(self) -> None:
-        """`raw` is what clients say by default. Such a qcow2 would escape its conversion, and never boot."""
+        """Raise BadRequest if data that are declared `raw` have another disk format, unless `allow_mismatch` is set.
+
+        Clients declare `raw` by default. A qcow2 file with that label would skip its conversion, and never boot.
+        """
         rules = self._shop.inspection
         if not rules.allow_mismatch and (found := (await self._inspect(rules, ("raw", "bare"))).found & {*DRIVERS}):
             raise BadRequest(f"The data are {min(found)}, but disk_format is raw: set it to that, and import again")
@@ -94,7 +103,10 @@ class Preparation:
         return b"".join([piece async for piece in self._data.read(0, size, SECTOR_BYTES)])
 
     async def _file(self) -> str:
-        """A step's input. Staged data are verified first: their result gets new hashes, which would hide damage."""
+        """Return the path of a local file with the current data, as input for unpacking or conversion.
+
+        Staged data are verified first, because the result gets new hashes, which would hide corruption.
+        """
         if self._path is None:
             self._meter.begin("verifying the staged data", self._staged.size)
             async with aclosing(self._verified()) as pieces:
@@ -149,14 +161,17 @@ class Preparation:
             raise BadRequest(f"The data are encrypted {disk}, which can't be converted: upload them without an import")
         if wanted == "raw" and found["virtual-size"] > self._space.largest.size:
             raise BodyTooLarge(self._space.largest.refusal)
-        await self._qemu("check", disk, source)  # `convert` reads zeros where a file was cut off
+        await self._qemu("check", disk, source)  # `convert` reads zeros where a file is truncated
         if disk != "raw" and (ended := await self._space.run("whole", DRIVERS[disk], source)).status:
             raise self._refusal(f"can't be converted from {disk}", ended, "qemu-img map")
         await self._qemu("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
         self._go_on_with(target)
 
     async def _qemu(self, command: str, disk: str, *arguments: str) -> bytes:
-        """QEMU never guesses a format."""
+        """Run a `qemu-img` command with the explicit input format `disk`, and return its output.
+
+        QEMU must never guess a format. Raises BadRequest if the command fails.
+        """
         ended = await self._space.run("run", "qemu-img", command, "-f", DRIVERS[disk], *arguments)
         if ended.status not in (_SOUND if command == "check" else (0,)):
             raise self._refusal(f"can't be converted from {disk}", ended, f"qemu-img {command}")

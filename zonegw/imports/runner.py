@@ -1,4 +1,4 @@
-"""Runs the imports that this gateway holds. They go on while leaders change.
+"""Runs the import jobs that are assigned to this gateway. They continue across changes of leadership.
 
 A job starts from complete and inspected data: staged ones, which `web-download` fetches first, or those that the image
 has. Staged data may be unpacked and converted (`preparation`). The job verifies their signature, if any, and writes
@@ -56,7 +56,7 @@ PROGRESS_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Runner:
-    """The task `run` of every gateway."""
+    """Starts the import jobs that are assigned to this gateway, and holds the components that they use."""
 
     store: Store
     images: Images
@@ -70,7 +70,7 @@ class Runner:
     environment: ImportEnvironment
 
     async def run(self) -> None:
-        """Start each job that is given to this process; never returns. The jobs outlive this task."""
+        """Start each job that is assigned to this process, until cancelled. The jobs outlive this task."""
         transfers = self.ingest.transfers
         while True:
             self.jobs.changed.clear()
@@ -93,7 +93,7 @@ class Runner:
 
 
 class Import:
-    """One start of a job."""
+    """One run of an import job at this gateway. After an interruption, the job continues in a new run."""
 
     def __init__(self, runner: Runner, job: Job) -> None:
         self._runner = runner
@@ -104,7 +104,7 @@ class Import:
         self._has_begun = False
         self._meter = Meter(self._check_wanted)
         self._preparation: Preparation | None = None
-        # What the steps have made of the staged data.
+        # The unpacked or converted data, if the preparation has changed the staged data.
         self._changed: Data | None = None
 
     @property
@@ -140,7 +140,7 @@ class Import:
             raise
 
     async def _problem(self) -> str:
-        """Carry the job out; returns what its client is told of a failure."""
+        """Carry out the job, and return the failure message for its client, or an empty string after success."""
         message = reason = ""
         showing = asyncio.create_task(self._show_progress())
         try:
@@ -182,7 +182,10 @@ class Import:
                 await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _carry_out_patiently(self) -> None:
-        """A failure would discard the staged data, so the restart of another gateway of the group is waited for."""
+        """Carry out the job, and retry for up to `import_wait_max_s` while other gateways of the group are unreachable.
+
+        They may just be restarting, and a failure would discard the staged data.
+        """
         limits = self._limits
         clock = asyncio.get_running_loop().time
         backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
@@ -244,7 +247,9 @@ class Import:
         return data.whole(self._limits.data_chunk_bytes)
 
     async def _source(self, image: Image) -> AsyncGenerator[bytes]:
-        """The changed data, the staged data, or else those of the image."""
+        """Open the data to import: the unpacked or converted data if any, else the staged data, else the image's
+        own.
+        """
         reader = self._runner.reader
         staged = self._progress.staged
         data = self._changed or await (reader.open(image) if staged is None else reader.find(staged))
@@ -253,7 +258,10 @@ class Import:
         return data.whole(self._limits.data_chunk_bytes)
 
     async def _prepare(self) -> None:
-        """Take staged data through the steps. The image's formats may have changed since the data were staged."""
+        """Unpack, convert and inspect the staged data, unless that is done or not needed.
+
+        This uses the image's current formats, which may have changed since the data were staged.
+        """
         runner = self._runner
         job = self.job
         staged = self._progress.staged
@@ -312,8 +320,11 @@ class Import:
             self._progress = await arrival.finish(steps.ImportPlaced(self._turn(), store, placed))
 
     async def _copy(self, store: str) -> bool:
-        """Leave a store of this zone to the copier. False if the image must get it together with other stores or not at
-        all, or if the leader has an earlier release."""
+        """Let the copier copy the image into `store`. Return False if the caller must write the data itself.
+
+        That is so for a store of another zone, if several stores must succeed or fail together, and if the leader runs
+        an earlier release.
+        """
         runner = self._runner
         job = self.job
         own = self._ingest.transfers.own
@@ -339,6 +350,6 @@ def is_web(uri: str) -> bool:
 
 
 def _log(job: Job, outcome: Outcome, **more: str | None) -> None:
-    """The request was answered long ago: this is the line with its result."""
+    """Log an import's outcome under the ID of the request that started it, which got its response long ago."""
     caller = {"request_id": job.request_id, "user": job.user, "project": job.project}
     request_ended(outcome, "import", {**caller, "image": job.uuid, "task": job.id, "import_method": job.method, **more})

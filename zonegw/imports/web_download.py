@@ -4,7 +4,7 @@ Each redirect is checked like the first URL. Names are resolved here, all addres
 connection uses the checked addresses; its peer address is checked again. No token, header or cookie of the client's
 request is sent. An HTTP proxy is given the checked address too, and a name only if the operator has listed it.
 
-An answer with neither a length nor chunks ends with its connection. It counts as complete only if the server ends TLS
+A response with neither a length nor chunks ends with its connection. It counts as complete only if the server ends TLS
 properly, or, without TLS, if a second request finds the same size.
 """
 
@@ -46,7 +46,7 @@ _MAY_BE_CUT = "the data may be incomplete; try again, or use a server that sends
 
 
 def is_internal(address: Address) -> bool:
-    """Whether an address is not public. An IPv6 address that contains an IPv4 address counts as that."""
+    """Return whether an address is not public. An IPv6 address that embeds an IPv4 address is judged by the latter."""
     if isinstance(address, ipaddress.IPv6Address):
         inner = _embedded(address)
         if inner is not None:
@@ -65,7 +65,7 @@ def _embedded(address: ipaddress.IPv6Address) -> ipaddress.IPv4Address | None:
 
 
 class WebDownload:
-    """Reads URLs within `rules`."""
+    """Downloads tenants' URLs, restricted to the schemes, hosts, ports and addresses that `rules` allow."""
 
     def __init__(self, rules: WebRules, limits: Limits) -> None:
         self._rules = rules
@@ -74,7 +74,7 @@ class WebDownload:
         self._loading = asyncio.Lock()
 
     def check(self, uri: str) -> URL:
-        """The parsed URL. Raises BadRequest if it is not allowed."""
+        """Parse a URL, check that the rules allow downloading it, and return it. Raises BadRequest."""
         try:
             # A signed URL is valid only as it was given.
             url = URL(uri, encoded=uri.isascii() and uri.isprintable() and " " not in uri)
@@ -94,7 +94,10 @@ class WebDownload:
         return url
 
     def _check_lists(self, scheme: str, spellings: tuple[str, str], port: int) -> None:
-        """The lists may have an international host name in either of its `spellings`, Unicode and ASCII."""
+        """Check scheme, host and port against the lists of allowed and disallowed values. Raises BadRequest.
+
+        The lists may have an international host name in either of its `spellings`, Unicode and ASCII.
+        """
         rules = self._rules
         names = [name.lower().rstrip(".") for name in spellings]
         host = next((name for name in names if name in rules.disallowed_hosts), None)
@@ -115,14 +118,19 @@ class WebDownload:
         self.check_address(address)
 
     def check_address(self, address: Address) -> None:
-        """Raises BadRequest for an internal address that `allow_internal` does not contain. The message does not name
-        the address, because that would reveal internal names to tenants."""
+        """Raise BadRequest if the address is internal and not in `allow_internal`.
+
+        The message omits the address, so that tenants can't use it to resolve internal names.
+        """
         if is_internal(address) and not any(address in network for network in self._rules.allow_internal):
             raise BadRequest("URI for web-download does not pass filtering: the host has an internal address")
 
     async def read(self, uri: str) -> AsyncGenerator[bytes]:
-        """The data of a URL. Raises BadRequest if it is not allowed, BodyTooLarge, and DataUnavailable if the server
-        fails, or sends no data or not all of them."""
+        """Download a URL, and yield its data.
+
+        Raises BadRequest if the URL is not allowed, BodyTooLarge, or DataUnavailable if the server fails or sends empty
+        or incomplete data.
+        """
         deadline = asyncio.get_running_loop().time() + self._limits.web_download_max_s
         size = 0
         try:
@@ -157,7 +165,10 @@ class WebDownload:
             raise DataUnavailable(f"{answer.url} broke the connection off: {_MAY_BE_CUT}")
 
     async def _confirm(self, url: URL, size: int, deadline: float) -> None:
-        """Raises DataUnavailable unless the URL has `size` bytes. A server without ranges sends them again."""
+        """Confirm with a second request that the URL has exactly `size` bytes. Raises DataUnavailable.
+
+        A server that doesn't support ranges sends all the data again.
+        """
         async with self._answer(url, deadline, start=size) as answer:
             if answer.response.status == 416:
                 return
@@ -171,7 +182,10 @@ class WebDownload:
 
     @asynccontextmanager
     async def _answer(self, url: URL, deadline: float, start: int = 0) -> AsyncIterator["_Answer"]:
-        """The answer after all redirects. Its status is 200, unless it is for the range from `start` on."""
+        """GET the URL, follow and check its redirects, and yield the final response.
+
+        With `start`, the bytes from that offset on are requested, and any status is accepted. Otherwise it must be 200.
+        """
         headers = {"Range": f"bytes={start}-"} if start else {}
         for _ in range(self._limits.web_redirects_max + 1):
             proxy = proxy_for(url)
@@ -230,7 +244,11 @@ class WebDownload:
         return await get(last)
 
     async def _for_proxy(self, url: URL) -> list[URL]:
-        """What to ask a proxy for. It would resolve a name again, and could get an internal address then."""
+        """Return the URLs to request from the HTTP proxy, one for each checked address of the host.
+
+        Given a name, the proxy would resolve it again and could get an internal address. So only a host in
+        `allowed_hosts` keeps its name.
+        """
         host = url.raw_host or ""
         if any(name.lower().rstrip(".") in self._rules.allowed_hosts for name in (host, url.host or "")):
             with suppress(socket.gaierror):  # at some sites only the proxy resolves public names
@@ -270,7 +288,10 @@ class WebDownload:
 
 
 class _Tls(ssl.SSLObject):
-    """Notes whether the server has ended TLS (close_notify), which event loops don't tell from a cut connection."""
+    """A TLS object that records whether the server sent close_notify.
+
+    Event loops don't distinguish such a clean shutdown from a broken connection.
+    """
 
     is_ended = False
 
@@ -281,7 +302,7 @@ class _Tls(ssl.SSLObject):
 
 
 class _Connector(HttpConnector):
-    """Keeps the `ending` of its last connection."""
+    """An HTTP connector whose attribute `ending` shows whether its last connection ended cleanly."""
 
     ending: Ending
 
@@ -312,8 +333,11 @@ class _Answer:
 
 
 def _check_coding(answer: _Answer) -> None:
-    """Raises DataUnavailable if the body is not the file itself. Servers also call a file NAME.gz encoded, and object
-    stores repeat whatever the uploader wrote into that header."""
+    """Raise DataUnavailable if the server has compressed the response, so that the body is not the file itself.
+
+    Content-Encoding is ignored for names such as NAME.gz, which servers also label as encoded. Unknown encodings are
+    ignored too, because object stores repeat whatever the uploader wrote into that header.
+    """
     headers = answer.response.headers
     codings = headers.get("Transfer-Encoding", "")
     if not answer.url.path.endswith((".gz", ".tgz", ".zst")):
@@ -330,7 +354,10 @@ def _joined(url: URL, target: str) -> str:
 
 
 async def _next(pieces: AsyncGenerator[bytes], deadline: float) -> bytes:
-    """The next piece, or an empty one after the last. The limit is not for what the caller does between two."""
+    """Return the next piece of the body by `deadline`, or empty bytes at its end.
+
+    The timeout covers only this read, so that it never interrupts the caller's work between two pieces.
+    """
     async with asyncio.timeout_at(deadline):
         return await anext(pieces, b"")
 

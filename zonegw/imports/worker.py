@@ -1,4 +1,4 @@
-"""The child process of an import step.
+"""The child process that unpacks, checks or converts the data of an import.
 
 worker.py SIZE_MAX unpack KIND SOURCE TARGET
 worker.py SIZE_MAX whole DRIVER SOURCE
@@ -47,7 +47,11 @@ def _zip(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _streams(new: Callable[[], Any], file: BinaryIO, *, is_bounded: bool = True) -> Iterator[bytes]:
-    """Parallel compressors write several streams. The libraries' own readers take a damaged one for the end."""
+    """Decompress a file that may consist of several concatenated streams, as parallel compressors write it.
+
+    `new` creates the decompressor for one stream. The libraries' own readers mistake a corrupt stream for the end of
+    the file.
+    """
     stream = None
     while data := file.read(_BLOCK_BYTES if is_bounded else _ZSTD_INPUT_BYTES):
         while data := data if stream else data.lstrip(b"\0"):
@@ -67,7 +71,7 @@ def _zstd(file: BinaryIO) -> Iterator[bytes]:
     return _streams(new, file, is_bounded=False)
 
 
-# By the command that `zonegw.data.inspection.PACKED` has for the kind.
+# The keys are the commands that `zonegw.data.inspection.PACKED` names for these formats.
 UNPACKERS: dict[str, Callable[[BinaryIO], Iterator[bytes]]] = {
     "gunzip": _gzip,
     "unxz": partial(_streams, partial(lzma.LZMADecompressor, lzma.FORMAT_XZ)),
@@ -78,7 +82,7 @@ UNPACKERS: dict[str, Callable[[BinaryIO], Iterator[bytes]]] = {
 
 
 def unpack(kind: str, source: str, target: str, size_max: int) -> None:
-    """Zeros become holes."""
+    """Decompress `source` into the sparse file `target`, and print the progress. Fails beyond `size_max` bytes."""
     zeros = bytes(_BLOCK_BYTES)
     size = 0
     shown = 0
@@ -101,8 +105,11 @@ def unpack(kind: str, source: str, target: str, size_max: int) -> None:
 
 
 def check_whole(driver: str, source: str) -> None:
-    """QEMU reads zeros where a file was cut off. `qemu-img check` misses that in a VDI, and within the last cluster of
-    other formats. The map has a line for each extent, and may have millions."""
+    """Raise EOFError if the disk image `source` is truncated, judging by the extents that `qemu-img map` lists.
+
+    QEMU reads zeros past the end of a truncated file. `qemu-img check` misses that in a VDI, and within the last
+    cluster of other formats. The map is streamed, because it may have millions of lines.
+    """
     command = ["qemu-img", "map", "-f", driver, "--output=json", source]
     end = 0
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, close_fds=False) as child:

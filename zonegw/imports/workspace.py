@@ -1,6 +1,6 @@
-"""The files and child processes of one import's steps, within bounds.
+"""Provides the temporary files and the child processes that unpack and convert an import's data, within limits.
 
-The files have no names, so the system frees them however the gateway ends.
+The files are anonymous, so the operating system frees them even if the gateway crashes.
 """
 
 import asyncio
@@ -28,16 +28,19 @@ from zonegw.imports import worker
 from zonegw.imports.meter import Meter
 from zonegw.stores.sparse import write_sparse
 
-# No disk fills its reserve between two looks.
+# The interval of the free-space checks. It is so short that no disk fills its reserve in between.
 _LOOK_S = 0.05
-# What is kept of a child's output: its end.
+# How much of the end of a child's output is kept.
 _OUTPUT_MAX_BYTES = 64 << 10
 _NO_ROOM = "the gateway has no room to unpack or convert the data (import.work_directory): try again later"
 
 
 @dataclass(frozen=True, slots=True)
 class ImportEnvironment:
-    """What the steps of all imports share. `make_room(directory, size)` frees space on that disk, if it can."""
+    """The settings that all imports share for unpacking and converting data.
+
+    `make_room(directory, size)` tries to free space on the disk of that directory.
+    """
 
     rules: ImportRules
     inspection: InspectionRules
@@ -52,7 +55,7 @@ class ImportEnvironment:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """A child's exit status, its output, and the last line of its errors."""
+    """The result of a child process: its exit status, the end of its output, and the last line of its error output."""
 
     status: int
     output: bytes
@@ -60,7 +63,11 @@ class Ended:
 
 
 class Workspace:
-    """No file grows beyond `largest`. Files go by the paths under which a child opens them. Methods raise OSError."""
+    """The temporary files and child processes with which one import unpacks and converts its data.
+
+    A child can't grow a file beyond `largest`. Files are identified by the paths under which a child opens them.
+    Methods can raise OSError.
+    """
 
     def __init__(self, shop: ImportEnvironment, largest: Allowance, meter: Meter) -> None:
         self._shop = shop
@@ -92,12 +99,16 @@ class Workspace:
         return Data(os.fstat(file.fileno()).st_size, read)
 
     def free(self, *, but: str | None = None) -> None:
-        """In the background: a large file takes seconds."""
+        """Delete all temporary files except `but`. That happens in a thread, because a large file takes seconds."""
         for path in self._files.keys() - {but}:
             asyncio.get_running_loop().run_in_executor(None, self._files.pop(path).close)
 
     def _check_room(self) -> None:
-        """Steps fail well before the gateway refuses other writes."""
+        """Raise StorageFull if the work directory has less than twice the disk reserve free, after trying to free
+        space.
+
+        So imports fail well before the gateway refuses other writes.
+        """
         directory = self._shop.directory
         wanted = 2 * self._shop.limits.disk_reserve_bytes
         if free_bytes(directory) < wanted:
@@ -106,7 +117,11 @@ class Workspace:
                 raise StorageFull(_NO_ROOM)
 
     async def run(self, *arguments: str) -> Ended:
-        """Run `worker`. Raises BodyTooLarge, StorageFull and Unavailable at the bounds, and what the meter does."""
+        """Run `worker.py` with these arguments in a child process, and return its result.
+
+        Raises BodyTooLarge if a file grows too large, StorageFull if the disk is full, Unavailable after the timeout,
+        and the meter's error if the import must stop.
+        """
         child = self._start(arguments)
         try:
             async with asyncio.timeout(self._shop.rules.step_max_s):
@@ -128,7 +143,9 @@ class Workspace:
         return ended
 
     def _start(self, arguments: tuple[str, ...]) -> subprocess.Popen[bytes]:
-        """The gateway's environment may have secrets."""
+        """Start the worker process with a minimal environment, because the gateway's environment may contain
+        secrets.
+        """
         kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONHOME") if name in os.environ}
         return subprocess.Popen(
             [sys.executable, "-BPS", worker.__file__, str(self.largest.size), *arguments],

@@ -66,7 +66,7 @@ class _Page(msgspec.Struct):
 
 
 class Barbican:
-    """Sends the requests to one Barbican. `problem` says why the last probe failed."""
+    """A client of one Barbican. `problem` is the reason why the last health probe failed, if it did."""
 
     def __init__(self, config: KeyManagerConfig, keystone: Keystone) -> None:
         self._config = config
@@ -95,7 +95,7 @@ class Barbican:
             await self._request("DELETE", f"secrets/{secret_id}", tokens)
 
     async def _is_of_project(self, secret: _Secret, tokens: ClientTokens) -> bool:
-        """Whether the secret belongs to the tokens' project.
+        """Return whether the secret belongs to the tokens' project.
 
         Barbican lets an administrator delete any secret, and shows no secret's project. But a list has only the
         secrets of the caller's project."""

@@ -67,7 +67,10 @@ class Certificates:
 
 
 class Verifier:
-    """Verifies one stream of data for the image `uuid`. The constructor raises BadRequest if no data could pass."""
+    """Verifies one stream of data against the signature of the image `uuid`.
+
+    The constructor raises BadRequest if the signature's properties or its certificate are unusable.
+    """
 
     def __init__(self, uuid: str, check: SignatureCheck) -> None:
         from cursive.exception import SignatureVerificationError

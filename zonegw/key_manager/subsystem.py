@@ -1,4 +1,4 @@
-"""The parts that use the zone's key manager, and whether the zone has one."""
+"""Builds the components that use the zone's Barbican, and reports in the status whether signatures are verified."""
 
 from typing import Any
 

@@ -1,1 +1,1 @@
-"""Notifications as Glance sends them: events, their durable outbox, and the way to RabbitMQ."""
+"""Sends notifications as Glance does: builds the events, stores them in an outbox, and publishes them to RabbitMQ."""

@@ -1,4 +1,4 @@
-"""RabbitMQ, as oslo.messaging uses it. aiormq is imported only when notifications are on."""
+"""Publishes events to RabbitMQ in the format of oslo.messaging. aiormq is imported only if notifications are on."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
     from aiormq.abc import AbstractChannel, AbstractConnection
 
 CONNECT_MAX_S = 10.0
-# For a batch. A broker that lacks memory or disk space confirms nothing.
+# The timeout for the confirmation of a batch. A broker that lacks memory or disk space confirms nothing.
 CONFIRM_MAX_S = 30.0
 _CLOSE_MAX_S = 1.0
 _READY_MAX_S = 0.1
 
 
 def check(rules: NotificationRules) -> None:
-    """Raises ConfigError for what no retry would mend."""
+    """Check that aiormq is installed, and that the transport URL and the TLS files are usable. Raises ConfigError."""
     if importlib.util.find_spec("aiormq") is None:
         raise ConfigError('[notifications] needs the library aiormq: install "raftreg[notifications]" with pip')
     if addresses(rules)[0].scheme == "amqps":
@@ -57,7 +57,7 @@ def _url(rules: NotificationRules) -> str:
 
 
 def addresses(rules: NotificationRules) -> list[URL]:
-    """The brokers that the file names now. Raises ConfigError, which doesn't repeat the secret."""
+    """Read the brokers' URLs from `transport_url_file`. Raises ConfigError, whose message never quotes the password."""
     file = rules.transport_url_file
     try:
         return _parsed(_url(rules), _with_options(rules))
@@ -69,7 +69,10 @@ def addresses(rules: NotificationRules) -> list[URL]:
 
 
 def _with_options(rules: NotificationRules) -> NotificationRules:
-    """With the options in the query of the URL, for the keys that have their default. Raises ConfigError."""
+    """Return `rules` with the oslo.messaging options from the transport URL's query applied. Raises ConfigError.
+
+    An option applies only if the matching setting still has its default.
+    """
     query = dict(parse_qsl(_url(rules).partition("?")[2]))
     found: dict[str, Any] = {}
     for option, key in OSLO_OPTIONS.items():
@@ -150,7 +153,7 @@ async def connected(url: URL, rules: NotificationRules) -> AsyncIterator[Broker]
 
 
 async def _connect(connection: AbstractConnection, *, is_tls: bool) -> None:
-    """Names the causes for which aiormq has only symptoms."""
+    """Open the connection, and translate aiormq's obscure errors into a ConnectionError that names the likely cause."""
     import aiormq
 
     try:
@@ -170,7 +173,7 @@ async def _connect(connection: AbstractConnection, *, is_tls: bool) -> None:
 
 
 class Broker:
-    """One connection. After any error it is unusable."""
+    """One connection to RabbitMQ, which publishes events. It is unusable after any error."""
 
     def __init__(self, connection: AbstractConnection, channel: AbstractChannel, rules: NotificationRules) -> None:
         self._connection = connection
@@ -179,7 +182,9 @@ class Broker:
         self._declared: set[str] = set()
 
     async def declare(self, priority: str) -> None:
-        """The queues keep the events until a listener comes."""
+        """Declare the exchange and each topic's queue for `priority`, so that events are kept until a listener
+        connects.
+        """
         rules = self._rules
         channel = type(self._channel)
         kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
@@ -206,7 +211,9 @@ class Broker:
             await declare(self._channel, name, **kind)
 
     async def send(self, events: Sequence[Event]) -> None:
-        """Returns when queues have all events, in this order. Without events it checks the connection."""
+        """Publish the events in order, and wait until the broker confirms them. With no events, check the
+        connection.
+        """
         if not self._connection.is_opened:
             raise ConnectionError("the connection was closed")
         try:
@@ -244,7 +251,9 @@ class Broker:
 
 
 def _body(event: Event, topic: str, publisher: str) -> bytes:
-    """It is the same when it is sent again, so that listeners can tell."""
+    """Encode an event as an oslo.messaging message. A resent event has the same IDs, so listeners can detect
+    duplicates.
+    """
     at = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
     message = {
         "message_id": event.id,

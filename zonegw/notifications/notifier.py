@@ -1,6 +1,6 @@
 """The notifier puts the events of this zone's own writes into the outbox, in the transaction of each write.
 
-What the changefeed brings makes no event: the zone that acted has sent it.
+Changes from the changefeed produce no events, because the zone that made them has sent those.
 """
 
 from zonegw.blobs.steps import Handlers
@@ -18,7 +18,7 @@ from zonegw.records import Image, Metadef
 
 
 class Notifier:
-    """See `zonegw.images.events`."""
+    """Turns this zone's writes into notification events. It implements the protocol `zonegw.images.events.Events`."""
 
     def __init__(self, db: Database, reports: Reports, activity: Activity) -> None:
         self._store = db.store
@@ -68,7 +68,7 @@ class Notifier:
         self.reports.add("image.update", uuid)
 
     def import_changed(self, txn: Txn, job: Job) -> None:
-        """It has a new status."""
+        """Add the task and image events for an import job whose status has changed."""
         self._add(txn, *payloads.of_task(job, int(self._store.limits.import_results_keep_h * HOUR_US)))
         if (image := self._catalogue.get(txn, job.uuid)) is None:
             return
@@ -78,12 +78,18 @@ class Notifier:
             self._add(txn, ("image.update", payloads.image_payload(image)))
 
     def namespace_changed(self, before: Metadef | None, after: Metadef | None, action: str) -> None:
-        """The registry has taken the write, which has no transaction in this zone."""
+        """Queue the events for a change of metadata definitions that the registry has accepted.
+
+        Such a write has no transaction in this zone, so its events are first buffered in memory.
+        """
         for event in payloads.of_namespace(before, after, action, self._now_us()):
             self.reports.add(*event)
 
     def _corrected(self, txn: Txn, uuid: str, before: Image | None, refused: list[int]) -> None:
-        """A write that listeners know of is parked, discarded or retried, and the image may have changed by that."""
+        """Correct the notifications about an image after one of its writes was parked, discarded or retried.
+
+        Either the refused write's unsent events are retracted, or new events describe how the image has changed.
+        """
         after = self._catalogue.get(txn, uuid)
         is_still_shown = after is not None and after.get("parked")
         if is_still_shown or len(refused) != 1 or not self.outbox.retract(txn, refused[0]):

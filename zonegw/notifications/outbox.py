@@ -21,11 +21,11 @@ logger = logging.getLogger(__name__)
 
 # About 400,000 events of usual images.
 OUTBOX_MAX_BYTES = 256 << 20
-# So long an event waits for the registry's answer to its write, and keeps later events back.
+# The longest time that an event waits for the registry's response to its write, and holds later events back.
 HOLD_US = 30_000_000
-# So long the status reports a loss.
+# How long the status reports dropped events.
 LOSS_SHOWN_US = 3_600_000_000
-# Only these may fill the second half: they begin and end what is billed.
+# Only these events may fill the second half of the outbox, because billing starts and ends with them.
 _ESSENTIAL = ("image.create", "image.upload", "image.activate", "image.delete")
 _TOTALS = b"outbox"
 _FIRST = b"outbox/"
@@ -33,7 +33,11 @@ _END = b"outbox0"
 
 
 class Event(msgspec.Struct):
-    """`awaits` is the position of a write whose client gets the registry's answer, which may be a refusal."""
+    """One notification event.
+
+    `awaits` is 0, or the queue position of a write whose client waits for the registry. The event is then held back for
+    a while, because the registry may refuse that write.
+    """
 
     type: str
     payload: Any
@@ -56,7 +60,7 @@ def totals(txn: Txn) -> Totals:
 
 
 class Outbox:
-    """`filled` is set after each commit with new events."""
+    """The durable, bounded queue of events for the broker. `filled` is set after each commit that adds events."""
 
     def __init__(self, queue: WriteQueue, max_bytes: int, now_us: Callable[[], int]) -> None:
         self._queue = queue
@@ -65,7 +69,9 @@ class Outbox:
         self.filled = asyncio.Event()
 
     def add(self, txn: Txn, event: Event) -> None:
-        """A full outbox drops the event, so that the broker never stops a write."""
+        """Append an event, or drop and count it if the outbox is full, so that a broker's outage never blocks a
+        write.
+        """
         sums = totals(txn)
         row = msgspec.msgpack.encode(event)
         if sums.size + len(row) > self._max_bytes // (1 if event.type in _ESSENTIAL else 2):
@@ -94,7 +100,9 @@ class Outbox:
         txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
 
     def retract(self, txn: Txn, position: int) -> bool:
-        """Remove the events of a refused write, if they are still held; returns whether they were."""
+        """Remove the events of the refused write at `position` that are still held back. Return whether there were
+        any.
+        """
         rows = _events(txn, _FIRST + u64(position), _FIRST + u64(position + 1))
         if keys := [key for key, event in rows if event and self._is_held(event)]:
             self.remove(txn, keys)
@@ -104,7 +112,7 @@ class Outbox:
         return event.awaits > 0 and abs(self.now_us() - event.at_us) < HOLD_US
 
     def due(self, txn: Txn) -> Iterator[tuple[bytes, Event | None]]:
-        """What can be sent now, in order. None is a damaged row."""
+        """Yield (row key, event) for the events that can be sent now, in order. The event of a corrupt row is None."""
         for key, event in _events(txn, _FIRST, _END):
             if event and self._is_held(event) and self._queue.get(txn, event.awaits) is not None:
                 return

@@ -1,4 +1,4 @@
-"""Glance's events for a change, each as its type and payload."""
+"""Builds the notification events that Glance would send for a change, as (event type, payload) pairs."""
 
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -79,13 +79,16 @@ def image_payload(image: Image) -> Payload:
 
 
 def import_state(job: Job | None, reached: Iterable[str] = ()) -> Payload:
-    """Glance still lists the stores that the data have just `reached`."""
+    """Return the payload fields that list a running import's remaining and failed stores.
+
+    As in Glance, the stores that the data have just `reached` still count as remaining.
+    """
     stores, failed = ([], []) if job is None or job.done else (sorted({*reached, *job.stores}), job.failed)
     return {"os_glance_importing_to_stores": stores, "os_glance_failed_import": failed}
 
 
 def of_image(before: Image | None, after: Image | None, job: Job | None, now_us: int) -> Described:
-    """`job` is the image's last import."""
+    """Yield the events for an image's change from `before` to `after`. `job` is the image's latest import, if any."""
     if after is None:
         if before is not None:
             yield "image.delete", image_payload(before) | {"status": "deleted"} | _deleted(now_us)
@@ -121,7 +124,7 @@ def _of_members(before: Image, after: Image, now_us: int) -> Described:
 
 
 def of_task(job: Job, keep_us: int) -> Described:
-    """For its new status."""
+    """Yield the `task.*` events for an import job that has just entered its current status."""
     payload = {
         "id": job.id,
         "type": "api_image_import",
@@ -138,7 +141,9 @@ def of_task(job: Job, keep_us: int) -> Described:
 
 
 def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now_us: int) -> Described:
-    """`action` is the rule of the policy that allowed the change."""
+    """Yield the events for a change of a namespace of metadata definitions. `action` is the policy rule that allowed
+    it.
+    """
     latest = after or before
     assert latest is not None
     name = latest["namespace"]

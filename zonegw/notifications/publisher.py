@@ -15,7 +15,7 @@ from zonegw.notifications.outbox import Outbox, totals
 
 logger = logging.getLogger(__name__)
 
-# Events under way. At most so many are sent twice after a failure.
+# The number of unconfirmed events. At most this many are sent twice after a failure.
 BATCH_MAX = 100
 # A batch costs a commit, so one that is not full is followed by a pause.
 _PAUSE_S = 0.05
@@ -32,7 +32,7 @@ class Publisher:
         self._failure: str | None = None
 
     async def run(self) -> None:
-        """Tries the brokers in turn; never returns."""
+        """Publish the outbox, and switch to the next broker after each failure. Runs until cancelled."""
         task = asyncio.current_task()
         for attempt in count():
             place = "the broker"
@@ -80,7 +80,9 @@ class Publisher:
         return "; ".join(filter(None, [self._failure, loss if self._outbox.has_dropped_lately(sums) else ""])) or None
 
     def document(self) -> dict[str, Any]:
-        """Fields of the status."""
+        """Return the status fields about notifications: how many wait, how many were dropped, and the age of the
+        oldest.
+        """
         sums = totals(read := self._store.committed())
         return {
             "notifications_waiting": sums.waiting,

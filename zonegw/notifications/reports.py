@@ -1,4 +1,4 @@
-"""Reports: events that belong to no write, such as downloads. Any gateway has them, and passes them to its leader."""
+"""Forwards notification events that belong to no database write, such as downloads, from any gateway to its leader."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from zonegw.notifications.outbox import Event
 from zonegw.notifications.payloads import Payload, image_id
 from zonegw.records import Image
 
-# In memory, while the zone has no leader: about 40 MiB.
+# How many events are buffered in memory while the zone has no leader. They take about 40 MiB.
 WAITING_MAX = 50_000
 _BATCH_MAX = 500
 # A quarter of what a leader takes in one step.
@@ -28,15 +28,21 @@ _PROJECTS = {"owner", "owner_id", "member_id", "receiver_tenant_id"}
 
 
 class Report(Step[None]):
-    """`dropped` counts events for which the gateway had no room. An `image.update` has only a UUID as its payload:
-    the leader describes the image, which may have changed since."""
+    """The step that passes a gateway's buffered events to the leader, which adds them to the outbox.
+
+    `dropped` counts the events that didn't fit into the buffer. The payload of an `image.update` is only a UUID: the
+    leader describes the image, which may have changed since.
+    """
 
     events: list[Event]
     dropped: int
 
 
 class Reports:
-    """They last as long as the process. Raises ConfigError if notifications can't work."""
+    """Buffers the events that belong to no database write in memory, and forwards them to the leader.
+
+    The buffer lasts as long as the process. The constructor raises ConfigError if the notification settings can't work.
+    """
 
     def __init__(self, rules: NotificationRules, projects: ProjectMap, now_us: Callable[[], int]) -> None:
         broker.check(rules)
@@ -49,13 +55,13 @@ class Reports:
         self._passing = asyncio.Lock()
 
     def event(self, event_type: str, payload: Payload | str, priority: str = "info", awaits: int = 0) -> Event:
-        """One that happens now, with the project IDs of this zone's Keystone."""
+        """Create an event with the current time, and translate its project IDs to those of this zone's Keystone."""
         if isinstance(payload, dict):
             payload = payload | {name: self._projects.outward(payload[name]) for name in _PROJECTS & payload.keys()}
         return Event(event_type, payload, self._now_us(), priority, awaits)
 
     def sent(self, who: Identity, image: Image, size: int) -> None:
-        """A download is complete."""
+        """Queue the `image.send` event for a completed download of `size` bytes."""
         receiver = {"receiver_tenant_id": who.project, "receiver_user_id": who.user}
         self.add(
             "image.send", {"bytes_sent": size, "image_id": image_id(image), "owner_id": image["owner"], **receiver}
@@ -71,7 +77,7 @@ class Reports:
         self._added.set()
 
     async def run(self, ask: Ask) -> None:
-        """Never returns."""
+        """Forward buffered events to the leader as they arrive. Runs until cancelled."""
         while True:
             await self._added.wait()
             with suppress(GatewayError):
@@ -79,7 +85,7 @@ class Reports:
             await asyncio.sleep(_PAUSE_S)
 
     async def finish(self, ask: Ask) -> None:
-        """Before the gateway stops."""
+        """Make a last, time-limited attempt to forward the buffered events to the leader before the gateway stops."""
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_LAST_TRY_S):
                 await self._pass_on(ask)

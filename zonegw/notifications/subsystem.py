@@ -1,4 +1,4 @@
-"""Notifications, if the configuration has [notifications]."""
+"""Builds the notifier and runs its background tasks, if the configuration has a `[notifications]` section."""
 
 from functools import partial
 from typing import Any

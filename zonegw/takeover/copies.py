@@ -1,7 +1,7 @@
-"""Copies of data that no store of the zone has, such as those of Glance's stores `http` and `cinder`.
+"""Copies the data of Glance's images that no store of this zone has, such as data in the stores `http` and `cinder`.
 
 A copy is written before its image is registered, so no client sees the image without data. Until then, and after an
-undo, it is an orphan, which the next pass finds by a row of the table `meta`.
+undo, no image owns the copy. The next import finds it again by a row of the table `meta`.
 """
 
 from collections.abc import AsyncIterator
@@ -20,7 +20,7 @@ from zonegw.records import Location, StoredLocation
 
 
 class Expected(msgspec.Struct):
-    """What Glance says of the data."""
+    """The size and hashes that Glance reports for an image's data."""
 
     size: int | None = None
     md5: str | None = None
@@ -40,7 +40,9 @@ class FinishGlanceCopy(Step[None]):
 
 
 class GlanceCopies:
-    """Writes to the default store, without quotas and inspection: Glance has accepted these data."""
+    """Writes data from Glance to the default store. Quotas and inspection are skipped, because Glance accepted the
+    data.
+    """
 
     def __init__(self, store: Store, blobs: Blobs) -> None:
         self._store = store
@@ -52,7 +54,10 @@ class GlanceCopies:
         return {BeginGlanceCopy: self._begin, FinishGlanceCopy: self._finish}
 
     async def write(self, uuid: str, body: AsyncIterator[bytes], expected: Expected) -> StoredLocation:
-        """Raises BadRequest for other data than expected, and errors of the store. A failure leaves nothing behind."""
+        """Store `body` as the data of image `uuid`, and return their location. A failure leaves nothing behind.
+
+        Raises BadRequest if the data don't match `expected`, and the errors of the data store.
+        """
         async with self._ingest.arrival() as arrival:
             await arrival.begin(BeginGlanceCopy(arrival.ticket, uuid))
             placed = await arrival.write(body, "take-over", expected.size, expected.md5)
@@ -83,7 +88,9 @@ class GlanceCopies:
 
 
 def made_for(txn: Txn, uuid: str) -> list[Location]:
-    """The last copy for this image, unless it was deleted."""
+    """Return the location of the latest copy from Glance for this image, in a list that is empty if none exists any
+    more.
+    """
     placed: Location | None = txn.row("meta", _row(uuid))
     return [placed] if placed and owners.owner(txn, placed["key"]) == uuid.lower() else []
 

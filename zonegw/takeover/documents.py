@@ -1,4 +1,4 @@
-"""Documents of the Images API: how they become records of the registry, and how two of them differ."""
+"""Converts JSON documents of the Images API to records of the registry, and compares such documents."""
 
 import hashlib
 from collections.abc import Collection
@@ -49,7 +49,9 @@ _SHOWN_CHARS_MAX = 60
 
 
 def properties_of(image: Document) -> Document:
-    """A null is an empty string, as newer releases of Glance show it."""
+    """Return the custom properties of an image document. A null becomes an empty string, as in newer releases of
+    Glance.
+    """
     return {name: "" if value is None else value for name, value in image.items() if name not in _NO_PROPERTIES}
 
 
@@ -59,7 +61,7 @@ def _attributes(image: Document) -> Document:
 
 
 def record_of(image: Document, members: list[Document]) -> Document:
-    """The registry's record, without locations."""
+    """Convert Glance's image and its members to a record for the registry, without locations."""
     return {
         "uuid": image["id"],
         **_attributes(image),
@@ -75,7 +77,10 @@ def unhashed(image: Document) -> Document:
 
 
 def without_wrong_hashes(image: Document, here: Document) -> Document:
-    """Glance's image without the hashes that an operator has declared wrong. `here` is what the gateway shows of it."""
+    """Return Glance's image without its hashes if an operator has declared those wrong.
+
+    `here` is the gateway's description of the image.
+    """
     return unhashed(image) if here.get("wrong_hashes") == [image.get(name) for name in HASHES] else image
 
 
@@ -89,18 +94,21 @@ def _times(document: Document) -> dict[str, int]:
 
 
 def mark_of(record: Document) -> str:
-    """What the registry keeps of the last pass: when Glance created the image, and a digest of all of it."""
+    """Return the image's mark: its creation time in Glance and a digest of its whole record.
+
+    The registry stores the mark, so that a later import or export can detect changes in Glance.
+    """
     digest = hashlib.sha256(orjson.dumps(record, option=orjson.OPT_SORT_KEYS)).hexdigest()
     return f"{record['created_at']}.{digest[:24]}"
 
 
 def is_marked(image: Document, mark: str) -> bool:
-    """Whether the mark was made of this image, and not of a copy in another Glance."""
+    """Return whether the stored fingerprint `mark` has this image's creation time, unlike a copy in another Glance."""
     return mark.startswith(f"{_times(image)['created_at']}.")
 
 
 def fields_of(image: Document, members: list[Document], without: Collection[str] = ()) -> Document:
-    """All that clients see of an image, by the names that reports use."""
+    """Flatten an image and its members into the fields to compare, keyed by the names that reports use."""
     fields = {**_attributes(image), **{name: image[name] for name in ("id", *TIMES)}, "tags": sorted(image["tags"])}
     fields |= {f"property {name}": value for name, value in properties_of(image).items() if name not in _OF_LAST_IMPORT}
     for one in members:
@@ -109,7 +117,10 @@ def fields_of(image: Document, members: list[Document], without: Collection[str]
 
 
 def differences(in_glance: Document, here: Document) -> list[str]:
-    """Of two results of `fields_of`. Sizes and hashes that Glance lacks are measured here, and don't count."""
+    """Describe each field that differs between Glance's image and this zone's, given two results of `fields_of`.
+
+    Sizes and hashes that Glance lacks are ignored, because this zone measures them itself.
+    """
     lacking = {name for name in OF_DATA if not in_glance.get(name)}
     lacking |= {"os_hash_algo"} if "os_hash_value" in lacking else set()
     return [
@@ -120,7 +131,7 @@ def differences(in_glance: Document, here: Document) -> list[str]:
 
 
 def definition_of(namespace: Document) -> Document:
-    """A namespace of metadata definitions without what the API adds, and with its lists in order."""
+    """Normalize a namespace of metadata definitions: drop the fields that the API adds, and sort its lists by name."""
     definition = _written(namespace)
     for part in definition.keys() & {"objects", "tags", "resource_type_associations"}:
         definition[part] = sorted(map(_written, definition[part]), key=lambda item: item["name"])

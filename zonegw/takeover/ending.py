@@ -1,4 +1,4 @@
-"""The two ends of a take-over: `zonegw glance finish` and `undo`. Both can be interrupted and repeated."""
+"""Completes or reverts a migration from Glance: `zonegw glance finish` and `undo`. Both are safe to repeat."""
 
 from zonegw.takeover.documents import UNDER_WAY, WITH_DATA
 from zonegw.takeover.gateway import Gateway, batches
@@ -9,11 +9,11 @@ from zonegw.takeover.verifying import Verification
 from zonegw.takeover.witness import Witness
 
 FREEZE = "freeze"
-"""The ID of the problem that Glance is not frozen."""
+"""The ID, for reports and `--waive`, of the problem that Glance still accepts writes."""
 
 
 def prove_complete(glance: Glance, gateway: Gateway, report: Report) -> None:
-    """Report all that would be missing if Glance were stopped now."""
+    """Compare this zone with Glance, and report everything that would be missing if Glance were stopped now."""
     if not glance.is_frozen:
         advice = f"freeze it as the guide says, and import again; if no client can reach it, use --waive {FREEZE}"
         report.problem(FREEZE, f"Glance still takes writes, which this zone would lack: {advice}")
@@ -21,7 +21,7 @@ def prove_complete(glance: Glance, gateway: Gateway, report: Report) -> None:
 
 
 def look_alone(gateway: Gateway, report: Report) -> None:
-    """Report what the zone can tell without Glance."""
+    """Report the problems of the migration that this zone can detect without contacting Glance."""
     report.problem("Glance", "it was not compared, so what it got or changed since the last import is missing here")
     states = gateway.states()
     uuids = [uuid for uuid, state in states.items() if state != "deleted"]
@@ -34,8 +34,11 @@ def look_alone(gateway: Gateway, report: Report) -> None:
 
 
 def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
-    """Make the borrowed data the zone's own. An object passes to the image that it is named after, and only if no
-    other image has it: deleting the one would leave the other without data."""
+    """Complete the migration by making this zone the owner of the objects that it has borrowed from Glance's stores.
+
+    An object passes to the image that it is named after, and only if no other image uses it. Otherwise deleting one
+    image would leave the other without data.
+    """
     gateway.ask("settle")
     if not dry_run:
         gateway.ask("finished")
@@ -49,8 +52,11 @@ def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
 
 
 def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> None:
-    """Withdraw all images of the take-over; without `force`, none if users have changed one. Those that were here
-    before Glance had them stay, and a later pass will find them."""
+    """Remove the images that were imported from Glance from the catalogue.
+
+    Without `force`, nothing is removed if users have changed or deleted any of them. Images that were exported from
+    here to Glance stay, and a later import will find them.
+    """
     states = gateway.states()
     staying = {one["uuid"] for one in gateway.listed("unfinished") if one.get("exported")}
     for uuid, state in states.items():

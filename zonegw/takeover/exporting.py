@@ -34,10 +34,11 @@ _RESERVED_PREFIX = "os_glance"
 
 
 class Export:
-    """Where an image was changed on both sides, the catalogue's version wins. Data in Glance are never replaced.
+    """One run of `zonegw glance export`, which writes the catalogue's images to Glance.
 
-    The registry notes what Glance has of each image (`_remember`). So later exports and passes know on which side an
-    image was changed or deleted.
+    If an image was changed on both sides, the catalogue's version wins. Data in Glance are never replaced. The registry
+    records Glance's version of each image (`_remember`), so later exports and imports know on which side it was changed
+    or deleted.
     """
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, *, dry_run: bool) -> None:
@@ -60,7 +61,7 @@ class Export:
         for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):
             shown = zip(uuids, self._gateway.each("show", uuids), strict=True)
             self._glance.each(lambda pair: self._image(*pair), shown)
-        self._read_imports()  # users have gone on
+        self._read_imports()  # users may have deleted images meanwhile
         deleted = [uuid for uuid in map(str.lower, only or self._imports) if self._state(uuid) == "deleted"]
         listed = self._gateway.listed("catalogue") if deleted and delete else ()
         users = {tuple(place): one["uuid"] for one in listed for place in one["objects"]}
@@ -72,7 +73,10 @@ class Export:
         self._gateway.ask("settle")
 
     def _leftovers(self, uuids: list[str]) -> None:
-        """Nothing shows that these images of Glance are the ones that were deleted here, so they are never deleted."""
+        """Report Glance's untracked images whose UUID belongs to an image that was deleted here.
+
+        They are never deleted in Glance, because nothing proves that they are the same images.
+        """
         for uuid, here in zip(uuids, self._gateway.each("show", uuids), strict=True):
             if here["is_deleted"]:
                 advice = "delete it in Glance if it is the same, or leave it there with --waive"
@@ -89,7 +93,11 @@ class Export:
         return self._imports.get(uuid.lower(), {}).get("state")
 
     def _deleted(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
-        """`users` has an image of the catalogue for each store and name of an object."""
+        """Delete in Glance an image that was deleted here, if `delete` is set and that is safe; else report why it
+        stays.
+
+        `users` maps (store, object name) to an image of the catalogue that still uses the object.
+        """
         glance = self._glance
         report = self._report
         one = self._imports[uuid]
@@ -141,7 +149,7 @@ class Export:
         return not (there and here["is_home"] and here["imported"] == mark_of(self._record(there)))
 
     def _has_changed(self, there: Document) -> bool:
-        """Whether this Glance has changed the image since the last pass or export."""
+        """Return whether this Glance has changed its image `there` since the last import or export."""
         mark = self._imports.get(there["id"].lower(), {}).get("mark") or ""
         return is_marked(there, mark) and mark != mark_of(self._record(there))
 
@@ -149,7 +157,7 @@ class Export:
         return record_of(there, self._glance.members(there))
 
     def _leave(self, uuid: str, different: list[str], *, is_merged: bool) -> None:
-        """No user has changed the image here."""
+        """Report an image that differs in Glance but is not exported, because no user has changed it here."""
         if is_merged:
             self._report.done(uuid, "merged", *different)
             return
@@ -158,7 +166,7 @@ class Export:
         self._report.failed(uuid, "changed_there", reason)
 
     def _bring(self, there: Document | None, here: Document, *, is_different: bool) -> list[str]:
-        """Returns what still differs."""
+        """Create or update the image in Glance, and return descriptions of the differences that remain."""
         image = here["image"]
         state = self._state(here["image"]["id"])
         now = there or self._create(image)
@@ -176,7 +184,10 @@ class Export:
         return left
 
     def _remember(self, there: Document, here: Document, *, lend: bool = False) -> None:
-        """`lend`: Glance shares the object that the image has adopted, so no delete here may remove that."""
+        """Record Glance's current version of an image in the registry, so that later runs can detect changes.
+
+        `lend` means that Glance shares the image's stored object, so a delete in this zone must not remove it.
+        """
         known = self._imports.get(there["id"].lower())
         if known and not known.get("exported") and not is_marked(there, known["mark"]):
             return  # it follows the Glance from which it was imported
@@ -185,13 +196,16 @@ class Export:
             [result] = self._gateway.each("exported", [item])
         except GatewayRefused as refused:  # as below feature level 5
             result = {"outcome": "refused", "notes": [str(refused)]}
-        # An imported image only goes on counting as changed.
+        # For an imported image a refusal is harmless: it just still counts as changed.
         if result["outcome"] == "refused" and not known and there["id"] not in self._unnoted:
             self._unnoted.add(there["id"])
             self._report.problem(there["id"], f"the registry has not noted that Glance has it: {result['notes'][0]}")
 
     def _differences(self, there: Document, here: Document) -> list[str]:
-        """Glance sets the times itself, and measures the data."""
+        """Describe how Glance's image `there` differs from this zone's image.
+
+        Times, sizes, hashes and reserved properties are ignored, because Glance sets them itself.
+        """
         image = here["image"]
         without = [*TIMES, *OF_DATA]
         without += [f"property {name}" for name in (*there, *image) if name.startswith(_RESERVED_PREFIX)]
@@ -199,7 +213,7 @@ class Export:
         return differences(theirs, fields_of(image, here["members"], without))
 
     def _write(self, there: Document, here: Document) -> Document:
-        """Returns Glance's image."""
+        """Write the image's metadata, members, missing data and status to Glance, and return Glance's updated image."""
         glance = self._glance
         image = here["image"]
         uuid = image["id"]
@@ -244,8 +258,11 @@ class Export:
                 glance.send("PUT", f"{path}/{quote(project, safe='')}", json={"status": status})
 
     def _give_data(self, there: Document, here: Document) -> None:
-        """An instance snapshot in Glance's own pool has the name that Glance would give to an upload, so it goes back
-        in place. Of a Glance that doesn't tell its pools, only the failure of the upload shows that."""
+        """Give Glance the image's data, by upload or by sharing the existing RBD image.
+
+        An instance snapshot in Glance's own pool already has the name that Glance would give to an upload, so it is
+        shared in place. If Glance doesn't reveal its pools, only a failed upload shows this case.
+        """
         url = here["rbd_url"]
         is_its_pool = self._is_in_pool(url) if url else False
         if is_its_pool and self._lends(there, here):
@@ -262,7 +279,9 @@ class Export:
             raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
 
     def _is_in_pool(self, url: str) -> bool | None:
-        """Whether Glance has a store in the cluster and pool of this URL; None if it doesn't tell."""
+        """Return whether Glance has a store in the Ceph cluster and pool of this URL, or None if it doesn't reveal
+        that.
+        """
         if (found := self._glance.get("info/stores/detail", 403, 404)) is None:
             return None
         pools = (one.get("properties", {}) for one in found["stores"] if one.get("type") == "rbd")
@@ -277,7 +296,10 @@ class Export:
         glance.send("PUT", f"images/{uuid}/file", data=body, headers={"Content-Type": "application/octet-stream"})
 
     def _lends(self, there: Document, here: Document) -> bool:
-        """The object is borrowed here before Glance hears of it, so that no delete in between removes it."""
+        """Hand the image's RBD object over to Glance in place, and return whether Glance accepted the location.
+
+        The object is first marked here as belonging to Glance, so that no delete in between removes it.
+        """
         self._remember(there, here, lend=True)
         self._gateway.ask("settle")
         [now] = self._gateway.each("show", [there["id"]])
@@ -288,7 +310,11 @@ class Export:
         return is_taken
 
     def _takes_location(self, image: Document, url: str) -> bool:
-        """The first way needs `show_multiple_locations`, the second API v2.17 and the role service."""
+        """Add the location `url` to Glance's image, and return whether the image became active.
+
+        This first tries a PATCH, which needs `show_multiple_locations`, and then the locations API, which needs v2.17
+        and the role `service`.
+        """
         uuid = image["id"]
         hashes = {name: image[name] for name in _HASHES}
         location = {"url": url, "metadata": {}, **({"validation_data": hashes} if all(hashes.values()) else {})}
@@ -308,7 +334,7 @@ class Export:
 
 
 class _Body:
-    """Data that begin anew when a request is repeated, as after a token has expired."""
+    """A request body that restarts from its first byte when the request is retried, as after a token has expired."""
 
     def __init__(self, pieces: Callable[[], Iterator[bytes]]) -> None:
         self._pieces = pieces

@@ -1,5 +1,6 @@
-"""What a take-over has found or decided, as the zone keeps it in the table `meta`; and the problems with remedies that
-several commands report."""
+"""Stores the decisions of a migration from Glance in the table `meta`, and words the problems that its commands
+share.
+"""
 
 import hashlib
 
@@ -35,7 +36,10 @@ def under_way(status: str) -> str:
 
 
 def deleted_and_changed(*, is_sure: bool) -> str:
-    """Below feature level 5, the registry keeps no mark of a deleted image."""
+    """Return the message for an image that was deleted here and that Glance has, or may have, changed since.
+
+    Below feature level 5 the change is uncertain, because the registry keeps no fingerprint of a deleted image.
+    """
     return (
         f"it was deleted here, and Glance {'has' if is_sure else 'may have'} changed it since: `zonegw glance import "
         "--image UUID --replace` takes Glance's version, `export --image UUID --delete` deletes that, and --waive "
@@ -44,18 +48,23 @@ def deleted_and_changed(*, is_sure: bool) -> str:
 
 
 def is_empty(image: Document) -> bool:
-    """Whether the image has no bytes by right. Older releases left the size of other snapshots at 0 too."""
+    """Return whether the image really has no data: it is a volume-backed snapshot, or has the checksum of zero bytes.
+
+    A size of 0 is not enough, because older OpenStack releases left the size of other snapshots at 0 too.
+    """
     is_of_volumes = "block_device_mapping" in image.get("properties", image)
     return image["size"] == 0 and (is_of_volumes or image["checksum"] == _OF_NO_BYTES)
 
 
 def accept(txn: Txn, record: Document) -> None:
-    """An operator says that the data are right, and the hashes in Glance's record are not."""
+    """Record an operator's decision that an image's data are right, and that the hashes in Glance's `record` are
+    wrong.
+    """
     txn.put_row("meta", _accepted(record["uuid"]), [record["checksum"], record["os_hash_value"]])
 
 
 def wrong_hashes(txn: Txn, uuid: str) -> list[str | None] | None:
-    """`checksum` and `os_hash_value` as Glance had them when the data were accepted."""
+    """Return the image's `checksum` and `os_hash_value` from Glance that an operator has declared wrong, if any."""
     found: list[str | None] | None = txn.row("meta", _accepted(uuid))
     return found
 
@@ -69,12 +78,12 @@ def _accepted(uuid: str) -> bytes:
 
 
 def note_namespace(txn: Txn, name: str, definition: Document) -> None:
-    """The catalogue has this namespace as Glance has it."""
+    """Record the digest of a namespace that was imported from Glance, so that later changes here can be detected."""
     txn.put_row("meta", _namespace(name), _digest(definition))
 
 
 def is_imported_namespace(txn: Txn, name: str, definition: Document) -> bool:
-    """Whether a namespace of the catalogue is still as this zone's Glance had it."""
+    """Return whether a namespace of the catalogue is unchanged since this zone imported it from Glance."""
     return bool(txn.row("meta", _namespace(name)) == _digest(definition))
 
 
@@ -87,7 +96,7 @@ def _digest(definition: Document) -> bytes:
 
 
 def note_finish(txn: Txn, now_us: int) -> None:
-    """What Glance had until now was verified, or given up."""
+    """Record the time of `zonegw glance finish`. Everything that Glance had by then was verified or waived."""
     txn.put_row("meta", _FINISHED, now_us)
 
 

@@ -1,4 +1,4 @@
-"""The command's client of the gateway: the routes /glance of the operator socket."""
+"""The client with which `zonegw glance` calls the routes under /glance on the gateway's operator socket."""
 
 import http.client
 from collections.abc import Callable, Iterable, Iterator
@@ -13,17 +13,17 @@ from zonegw.takeover.documents import Document
 
 Item = TypeVar("Item")
 Exchange = Callable[[str, str, bytes | Iterable[bytes] | None], AbstractContextManager[http.client.HTTPResponse]]
-"""Takes method, path and body. Raises RuntimeError without an answer."""
+"""A function that sends one HTTP request, given method, path and body. It raises RuntimeError without a response."""
 
-# The gateway works on so many images without a pause for its clients.
+# The gateway processes this many images without pausing for its other clients.
 BATCH_IMAGES = 100
 PIECE_BYTES = 1024 * 1024
-# Of a request, beside its items.
+# The bytes that a request needs in addition to its items.
 _ENVELOPE_BYTES = 100
 
 
 class GatewayRefused(RuntimeError):
-    """The gateway has answered one request with an error."""
+    """The gateway has responded to a request with an error, or with an incomplete body."""
 
 
 def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
@@ -33,7 +33,7 @@ def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
 
 
 class Gateway:
-    """`zonegw.operators.glance` describes the routes."""
+    """A client of the gateway's routes for migrating from Glance, which `zonegw.operators.glance` describes."""
 
     def __init__(self, exchange: Exchange, body_max_bytes: int) -> None:
         self._exchange = exchange
@@ -52,7 +52,7 @@ class Gateway:
         return orjson.loads(b"".join(self._pieces("POST", verb, orjson.dumps(body))))
 
     def each(self, verb: str, items: Iterable[Any], **options: bool) -> Iterator[Any]:
-        """One result for each item, from as few requests as their size allows."""
+        """Send the items to the route `verb` in batches of bounded size, and yield one result for each item."""
         batch: list[orjson.Fragment] = []
         used = 0
         for packed in map(orjson.dumps, items):
@@ -75,7 +75,9 @@ class Gateway:
             after = page[-1]["uuid"]
 
     def states(self) -> dict[str, str]:
-        """The images of the unfinished take-over, by UUID: `imported`, or `changed` or `deleted` here."""
+        """Return the state of each image of the unfinished migration by UUID: `imported`, or `changed` or `deleted`
+        here.
+        """
         self.ask("settle")
         return {one["uuid"]: one["state"] for one in self.listed("unfinished")}
 

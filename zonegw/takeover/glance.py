@@ -20,7 +20,7 @@ from zonegw.takeover.documents import Document
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
-# Glance goes on serving its users meanwhile.
+# The number of concurrent requests. It is low, because Glance still serves its users.
 REQUESTS_MAX = 8
 # An image can have hundreds of KiB of properties.
 PAGE_IMAGES = 200
@@ -29,7 +29,7 @@ ANSWER_MAX_S = 300
 PIECE_BYTES = 1024 * 1024
 PATCH_HEADERS = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
 _FREEZE_PROBES = 5
-# By Glance's policy, or by a proxy.
+# The statuses with which Glance's policy or a proxy forbids a request.
 _FORBIDDEN = (403, 405)
 _SAMPLES: list[dict[str, str]] = [
     visibility | hidden for hidden in ({}, {"os_hidden": "true"}) for visibility in ({}, {"visibility": "community"})
@@ -46,7 +46,7 @@ class GlanceError(RuntimeError):
 
 
 class GlanceRefused(GlanceError):
-    """Glance has answered one request with an error."""
+    """Glance has responded to a request with an error."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -54,7 +54,10 @@ class GlanceRefused(GlanceError):
 
 
 class Glance:
-    """All methods raise GlanceError. Paths are below /v2. `roles` are those of the user."""
+    """A client of one Glance, logged in as an administrator who has `roles`.
+
+    Paths are relative to /v2. Failed requests raise GlanceError.
+    """
 
     def __init__(self, session: Session, url: str, roles: Sequence[str] = ("admin",)) -> None:
         self._session = session
@@ -69,7 +72,10 @@ class Glance:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def check(self) -> None:
-        """After the switch, the service catalogue leads to a gateway."""
+        """Check that the endpoint is a real Glance, and that the user is its administrator. Raises GlanceError.
+
+        After the switch-over, Keystone's service catalogue points to a gateway instead.
+        """
         if (schema := self.get("schemas/image", 300, 404)) is None:
             raise GlanceError(f"{self.url} answers, but not as Glance: check the endpoint")
         if "os_glance_v1_id" in schema.get("properties", ()):
@@ -80,7 +86,10 @@ class Glance:
             )
 
     def _is_administrator(self) -> bool:
-        """No role shows that. Only an administrator may set an owner, whatever the policy says of other requests."""
+        """Return whether Glance treats the user as an administrator, which the user's roles don't show.
+
+        The probe tries to set an image's owner, which only an administrator may do, regardless of the policy.
+        """
         if image := self._any_image():
             refused = self._failing_patch(image, {"op": "replace", "path": "/owner", "value": image["owner"]})
             if "non admin" in str(refused):
@@ -91,10 +100,13 @@ class Glance:
 
     @cached_property
     def is_frozen(self) -> bool:
-        """Whether Glance forbids new images and changes. It is asked several times, for the machines of a balancer.
-        There is no harmless way to try a delete."""
+        """Whether Glance forbids creating and changing images.
+
+        The probe is repeated, to reach several machines behind a load balancer. Deletes aren't probed, because there is
+        no harmless way to try one.
+        """
         image = self._any_image()
-        # Glance never gives an ID twice. It looks at `min_ram` after its policy.
+        # Both bodies make the create fail: Glance never reuses an ID, and it validates `min_ram` after its policy.
         body = {"id": image["id"]} if image else {"min_ram": -1}
         return all(
             self._refusal("POST", "images", json=body).status in _FORBIDDEN
@@ -107,7 +119,10 @@ class Glance:
         return next((found["images"][0] for found in lists if found and found["images"]), None)
 
     def _failing_patch(self, image: Document, *changes: Document) -> GlanceRefused:
-        """Glance checks its policy for each change, and saves none if the last one fails."""
+        """Probe Glance's policy with a PATCH that is built to fail, and return the refusal.
+
+        Glance checks its policy for each change, and saves none because the appended last change fails.
+        """
         body = orjson.dumps([*changes, {"op": "remove", "path": f"/absent_{uuid4().hex}"}])
         return self._refusal("PATCH", f"images/{image['id']}", data=body, headers=PATCH_HEADERS)
 
@@ -118,13 +133,16 @@ class Glance:
             return refused
 
     def each(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-        """The results of `work`, which runs for several items at once."""
+        """Run `work` on the items in a pool of threads, and return the results in order."""
         return list(self._threads.map(work, items))
 
     # Requests.
 
     def send(self, method: str, path: str, **options: Any) -> requests.Response:
-        """`options` are those of keystoneauth's requests."""
+        """Send a request to Glance, and return the response. Raises GlanceRefused for a status of 300 or above.
+
+        `options` are passed to keystoneauth's `Session.request`.
+        """
         options |= _REPEATED if method == "GET" else {}
         try:
             answer = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
@@ -135,7 +153,7 @@ class Glance:
         return answer
 
     def get(self, path: str, *absent: int, **query: Any) -> Any:
-        """A JSON document; None after one of the statuses `absent`."""
+        """GET a JSON document from Glance. Return None if the response has one of the error statuses in `absent`."""
         try:
             return orjson.loads(self.send("GET", path, params=query).content)
         except GlanceRefused as refused:
@@ -148,7 +166,10 @@ class Glance:
     # Images.
 
     def pages(self) -> Iterator[list[Document]]:
-        """All images but the killed and deleted ones. One that changes meanwhile may come twice, or not at all."""
+        """Yield all of Glance's images in pages, except killed and deleted ones.
+
+        An image that changes meanwhile may appear twice, or not at all.
+        """
         queries = [{"visibility": "all"}]
         if self.get("images", 400, visibility="all", limit=1) is None:
             queries = [{}, {"visibility": "community"}]
@@ -159,7 +180,7 @@ class Glance:
                 yield from self._pages("images", "id", query | hidden | {"sort_key": "id", "sort_dir": "asc"})
 
     def _pages(self, path: str, key: str, query: dict[str, str]) -> Iterator[list[Document]]:
-        """Each page is read while the caller works on the one before."""
+        """Yield the pages of the list at `path`. The next page is fetched while the caller works on the current one."""
         coming = self._threads.submit(self.get, path, limit=PAGE_IMAGES, **query)
         while items := (page := coming.result())[path.rpartition("/")[2]]:
             if not page.get("next"):
@@ -173,15 +194,21 @@ class Glance:
         return found
 
     def has_deleted(self, uuid: str) -> bool:
-        """Whether an image for which Glance answers 404 is in its database as deleted. Only then it is a valid marker
-        for a list; and the answer for an image that the policy hides doesn't repeat the ID."""
+        """Return whether Glance has deleted this image, as opposed to hiding it or never having had it.
+
+        All three cases give a 404. But an unknown ID is not a valid list marker, and the 404 for a hidden image doesn't
+        repeat the ID.
+        """
         refused = self._refusal("GET", f"images/{uuid}")
         is_named = refused.status == 404 and uuid in str(refused).partition(": ")[2]
         return is_named and self.get("images", 400, 403, 404, marker=uuid, limit=1) is not None
 
     def members(self, image: Document) -> list[Document]:
-        """Glance shows them for shared images only. Where its policy hides each, the list is empty, and only the
-        request for a single one tells why. That is asked once for each owner."""
+        """Return the members of a shared image, or an empty list for other images, whose members Glance doesn't show.
+
+        Raises GlanceRefused if the policy hides them. That also gives an empty list, and only a request for a single
+        member reveals it. This is probed once for each owner.
+        """
         if image["visibility"] != "shared":
             return []
         path = f"images/{image['id']}/members"
@@ -193,14 +220,14 @@ class Glance:
         return members
 
     def locations(self, image: Document) -> list[Document] | None:
-        """None if Glance does not show them. Their URLs can have passwords."""
+        """Return the image's locations, or None if Glance doesn't show them. Their URLs can contain passwords."""
         found: list[Document] | None = image.get("locations") or self.get(
             f"images/{image['id']}/locations", 403, 404, 405
         )
         return [{"url": image["direct_url"]}] if found is None and "direct_url" in image else found
 
     def data(self, uuid: str) -> Generator[bytes] | None:
-        """None if the image has none."""
+        """Start downloading the image's data, and return a generator of their pieces, or None if it has no data."""
         answer = self.send("GET", f"images/{uuid}/file", stream=True, headers={"Accept-Encoding": "identity"})
         if answer.status_code == 204:
             answer.close()
@@ -208,7 +235,7 @@ class Glance:
         return self._pieces(answer)
 
     def head(self, uuid: str) -> bytes | None:
-        """The beginning of the image's data; None if it has none."""
+        """Download and return the first piece of the image's data, or None if it has no data."""
         if (pieces := self.data(uuid)) is None:
             return None
         with closing(pieces):
@@ -222,7 +249,9 @@ class Glance:
             raise GlanceRefused(502, "Glance broke the download off: see its log") from None
 
     def until_closed(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """So that Ctrl-C ends the transfers of all threads."""
+        """Yield the pieces, but raise GlanceError once this client is closed, so that Ctrl-C ends transfers in all
+        threads.
+        """
         for piece in pieces:
             if self._is_closed:
                 raise GlanceError("interrupted")
@@ -239,6 +268,6 @@ class Glance:
 
 
 def _reason(text: str) -> str:
-    """The words of an error page. Glance quotes locations in them, which can have passwords."""
+    """Extract the plain text of Glance's error page. URLs are masked, because locations can contain passwords."""
     words = html.unescape(re.sub(r"(?s)<(title|h1)>.*?</\1>|<[^>]*>", " ", text[:4000])).split()
     return " ".join("URL" if "://" in word else word for word in words)[:300]

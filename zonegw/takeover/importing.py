@@ -21,12 +21,15 @@ from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
 
 Unplaced = tuple[Document, Document]
-"""An offer whose data the gateway has not found, and its result."""
+"""An image offered to the gateway whose data it could not locate, and the gateway's result for it."""
 
 
 class Import:
-    """Offers each image to the gateway (`zone.Offer`), and again with more of what leads to its data: their URLs, their
-    beginning, and all of them. `replace` and `accept_data` are those of the offers."""
+    """One run of `zonegw glance import`, which offers each of Glance's images to the gateway.
+
+    If the gateway can't locate an image's data, the offer is repeated with more information: the URLs of the data, then
+    a hash of their first bytes, and finally a full copy. `zone.Offer` explains `replace` and `accept_data`.
+    """
 
     def __init__(
         self,
@@ -52,7 +55,8 @@ class Import:
 
     def run(self, *, replace_metadefs: bool) -> None:
         for page in self._survey.pages():
-            first = 0 if self._stores else REQUESTS_MAX  # their URLs spare the others that request
+            # The URLs of the first images reveal the stores, which saves the request for the URLs of the others.
+            first = 0 if self._stores else REQUESTS_MAX
             self._page(page[:first])
             self._page(page[first:])
         self._withdraw()
@@ -82,7 +86,10 @@ class Import:
         return self._dry_run or not self._replace
 
     def _offer(self, image: Document, members: list[Document]) -> Document:
-        """Glance shows an empty list of locations also where its policy hides them."""
+        """Build the first offer of an image to the gateway, from what Glance's list shows.
+
+        An empty list of locations counts as unknown, because Glance also shows that if its policy hides them.
+        """
         stores = [self._stores.get(name) for name in image.get("stores", "").split(",")]
         return {
             "record": record_of(image, members),
@@ -93,7 +100,11 @@ class Import:
         }
 
     def _with_urls(self, offer: Document) -> Document | None:
-        """`direct_url` alone may be one of several."""
+        """Return the offer with the image's location URLs from Glance, or marked `hidden` if Glance doesn't show them
+        all.
+
+        `direct_url` may be only one of several locations. Returns None after reporting a refusal.
+        """
         image, _ = self._found[offer["record"]["uuid"]]
         with self._report.about(image["id"]):
             urls = _urls(self._glance.locations(image))
@@ -134,7 +145,9 @@ class Import:
         report.done(uuid, result["outcome"], *result["notes"])
 
     def _changes_here(self, image: Document, members: list[Document]) -> list[str]:
-        """Of an image that does not follow Glance."""
+        """Describe how an image that imports no longer update, as after a change in this zone, differs from
+        Glance's.
+        """
         [here] = self._gateway.each("show", [image["id"]])
         if here["image"] is None or not here["is_home"]:
             return []

@@ -20,7 +20,7 @@ from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
 
 
 def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None) -> Glance:
-    """The image service of a cloud in clouds.yaml, or of the variables OS_*. Raises ConfigError, GlanceError."""
+    """Log in with clouds.yaml or the OS_* variables, and return a Glance client. Raises ConfigError or GlanceError."""
     session, chosen = session_of(cloud, region, ca)
     roles = [admin_role]
     try:
@@ -41,7 +41,7 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
 
 
 def endpoint_of(chosen: CloudRegion, kind: str) -> str | None:
-    """The address of a type of service, from the settings or the service catalogue. Raises ClientException."""
+    """Return the URL of the service type `kind`, from the cloud's settings or its catalogue. Raises ClientException."""
     wanted: dict[str, Any] = {"region_name": chosen.get_region_name(kind) or None}
     return chosen.get_endpoint(kind) or chosen.get_session().get_endpoint(
         service_type=kind, interface=chosen.get_interface(kind), **wanted
@@ -49,7 +49,7 @@ def endpoint_of(chosen: CloudRegion, kind: str) -> str | None:
 
 
 def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, CloudRegion]:
-    """The session, which has not logged in yet, and the cloud's settings. Raises ConfigError."""
+    """Return a Keystone session that has not logged in yet, and the cloud's settings. Raises ConfigError."""
     logging.getLogger("openstack.config").addFilter(_no_skipped_file)
     try:
         clouds = OpenStackConfig(pw_func=_secret)
@@ -73,7 +73,10 @@ def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[S
 
 
 def _no_skipped_file(record: logging.LogRecord) -> bool:
-    """The library only logs a file that it can't parse, and goes on to the next, which may describe another cloud."""
+    """Raise the parse error that openstacksdk logs for an invalid clouds.yaml. This is a logging filter.
+
+    The library would skip the file and use the next one, which may describe another cloud.
+    """
     for argument in record.args or ():
         if isinstance(argument, yaml.YAMLError | ValueError):
             raise argument
@@ -81,7 +84,7 @@ def _no_skipped_file(record: logging.LogRecord) -> bool:
 
 
 def _secret(prompt: str | None = None) -> str:
-    """The clouds.yaml that Horizon hands out has no password."""
+    """Return a missing password from $OS_PASSWORD, or prompt for it. The clouds.yaml from Horizon contains none."""
     prompt = prompt or "Password: "
     if "password" in prompt.lower() and "OS_PASSWORD" in os.environ:
         return os.environ["OS_PASSWORD"]

@@ -1,4 +1,4 @@
-"""What a command has done, and what the operator must know about it."""
+"""Collects the results of a `zonegw glance` command for the operator: counts, problems and notes."""
 
 import threading
 from collections import Counter
@@ -11,8 +11,11 @@ from zonegw.takeover.glance import GlanceRefused
 
 
 class Report:
-    """Counts outcomes. A problem makes the command fail at its end, a note does not. `on_progress` gets a summary.
-    `waived` are the IDs whose problems the operator accepts."""
+    """Collects the outcomes, problems and notes of one `zonegw glance` command.
+
+    A problem makes the command fail at its end; a note does not. `on_progress` is called with a summary after each
+    count. Problems of the IDs in `waived` become notes.
+    """
 
     def __init__(self, on_progress: Callable[[str], None], waived: Iterable[str] = ()) -> None:
         self._on_progress = on_progress
@@ -43,7 +46,7 @@ class Report:
         self._count(self.images, outcome, 1)
 
     def add(self, uuid: str, result: dict[str, Any]) -> None:
-        """A result of the gateway."""
+        """Record the gateway's result for an image. The outcome `refused` counts as a problem."""
         (self.failed if result["outcome"] == "refused" else self.done)(uuid, result["outcome"], *result["notes"])
 
     def add_bytes(self, kind: str, size: int) -> None:
@@ -62,7 +65,9 @@ class Report:
 
     @contextmanager
     def about(self, uuid: str) -> Iterator[None]:
-        """A refusal in the block is the problem of this image, and the command goes on with the others."""
+        """Record a refusal by Glance or the gateway in the block as this image's problem, so that the command
+        continues.
+        """
         try:
             yield
         except (GlanceRefused, GatewayRefused) as refused:

@@ -1,4 +1,4 @@
-"""Reads all images of a Glance, a page at a time. No date tells what has changed there, so each pass reads all."""
+"""Reads all images of a Glance, a page at a time. No timestamp shows every change there, so each run reads them all."""
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -9,25 +9,31 @@ from zonegw.takeover.gateway import Gateway, batches
 from zonegw.takeover.glance import Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
 
-# A Glance that has none of so many images of the last pass is taken for another one.
+# A Glance that has none of this many previously imported images is assumed to be a different Glance.
 _SAMPLE_IMAGES = 100
 PROTECTIONS = "protections"
-"""The ID of the problem that Glance hides properties."""
+"""The ID, for reports and `--waive`, of the problem that Glance hides protected properties from the user."""
 
 Found = tuple[Document, list[Document]]
 """An image and its members."""
 
 
 def check_protections(glance: Glance, gateway: Gateway, report: Report) -> None:
-    """Glance leaves out the properties that its user may not read. The gateway has the same protections."""
+    """Report a problem if property protections make Glance hide properties from the user.
+
+    Glance omits them silently, so the gateway is queried, which has the same protections.
+    """
     if patterns := gateway.ask("unreadable", items=glance.roles):
         advice = f"give it a role that may read them, or give them up with --waive {PROTECTIONS}"
         report.problem(PROTECTIONS, f"Glance hides the properties {', '.join(patterns)} from this user: {advice}")
 
 
 class Survey:
-    """One pass over all images, or `only` some. `states` are those of earlier passes, by UUID in lower case. After
-    `pages`, `gone` has those among them that Glance no longer has, and `seen` the UUIDs in Glance's lists."""
+    """One scan of Glance's images, limited to the UUIDs in `only` if that is not empty.
+
+    `states` has the state of each previously imported or exported image, by lower-case UUID. After `pages` has run,
+    `gone` lists those that Glance no longer has, and `seen` holds the UUIDs that were in Glance's lists.
+    """
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str]) -> None:
         self._glance = glance
@@ -35,7 +41,7 @@ class Survey:
         self._report = report
         states = gateway.states()
         self._earlier = list(states)
-        # As Glance spells them: it may answer another case with 404.
+        # Use Glance's spelling of the UUIDs: it may respond with 404 if the case differs.
         given = {uuid.lower(): uuid for uuid in only}
         self._only = list((given | {uuid.lower(): uuid for uuid in states if uuid.lower() in given}).values())
         self.states = {uuid if uuid.islower() else uuid.lower(): state for uuid, state in states.items()}
@@ -61,7 +67,7 @@ class Survey:
         for page in () if self._only else self._glance.pages():
             yield self._with_members([image for image in page if image["id"].lower() not in seen])
             seen.update(image["id"].lower() for image in page)
-        # A list can miss an image, so only the answer for its ID shows that it is gone.
+        # A list can miss an image, so only a request for its ID proves that it is gone.
         for uuids in batches(uuid for uuid in self._only or self._earlier if uuid.lower() not in seen):
             yield self._with_members([image for image in self._glance.each(self._by_id, uuids) if image])
 
@@ -77,7 +83,9 @@ class Survey:
 
     @contextmanager
     def about(self, uuid: str) -> Iterator[None]:
-        """Like `Report.about`, but an image that was deleted since Glance listed it is no problem."""
+        """Record a refusal in the block as this image's problem, unless Glance has deleted the image since listing
+        it.
+        """
         with self._report.about(uuid):
             try:
                 yield

@@ -1,4 +1,4 @@
-"""`zonegw glance verify`: compares what the two APIs show of each image, and both with the stores."""
+"""`zonegw glance verify`: compares each image in Glance with the gateway's version, and both with the data stores."""
 
 import hashlib
 from collections.abc import Collection, Iterable
@@ -29,8 +29,11 @@ _ALGORITHMS = {name for name in hashlib.algorithms_guaranteed if not name.starts
 
 
 class Verification:
-    """A difference is a problem if the catalogue lacks something of Glance's. What users did here since is a note.
-    `is_last`: no pass follows, so an upload to Glance will never arrive."""
+    """One comparison of Glance with this zone, which reports their differences.
+
+    A difference is a problem if the catalogue lacks something that Glance has. Changes that users made here are only
+    notes. `is_last` means that no import follows, so an unfinished upload to Glance will never arrive here.
+    """
 
     def __init__(
         self,
@@ -89,7 +92,10 @@ class Verification:
                 self._compare_present(found, here, state)
 
     def _is_finished(self, image: Document, here: Document) -> bool:
-        """Whether an earlier `finish` has seen Glance's image as it is. Earlier releases didn't record when it ran."""
+        """Return whether an earlier `zonegw glance finish` covered Glance's current version of the image.
+
+        Earlier releases didn't record when it ran. Without that time, it is assumed if no migration is in progress.
+        """
         return updated_us(image) <= here["finished_us"] if here["finished_us"] else not self._survey.states
 
     def _compare_present(self, found: Found, here: Document, state: str | None) -> None:
@@ -124,8 +130,11 @@ class Verification:
         return self._compare_data(image) if self._with_data else []
 
     def _compare_data(self, image: Document) -> list[str]:
-        """Data that contradict Glance's hashes are withheld from now on, as the scrub would do, so that `finish` and
-        later passes know of them."""
+        """Download the image's data from the gateway and from Glance, compare them, and return the problems.
+
+        Data that contradict Glance's hashes are marked corrupt, as the scrub would do, so that `finish` and later
+        imports know of them.
+        """
         uuid = image["id"]
         known = {"md5": image["checksum"], image.get("os_hash_algo"): image.get("os_hash_value")}
         wanted = {name: value.lower() for name, value in known.items() if value and name in _ALGORITHMS}

@@ -1,4 +1,4 @@
-"""The stores as a second witness: Glance's lists can lack images, but their data lie there under their UUIDs."""
+"""Searches the data stores for images that Glance's lists omit. Their objects are stored under the images' UUIDs."""
 
 from zonegw.takeover import findings
 from zonegw.takeover.documents import Document
@@ -14,14 +14,16 @@ _UNKNOWN = (
 
 
 class Witness:
-    """Names each object in Glance's layout that no image of the catalogue has."""
+    """Reports the objects in the data stores that are named like Glance's but belong to no image of the catalogue."""
 
     def __init__(self, gateway: Gateway, report: Report) -> None:
         self._gateway = gateway
         self._report = report
 
     def _unclaimed(self) -> list[tuple[Document, Document]]:
-        """Each object, with what the gateway shows of the image of that name."""
+        """Return each stored object that no image uses, with the gateway's description of the image that it is named
+        after.
+        """
         found = self._gateway.ask("unclaimed")
         lent = {
             name for one in (self._gateway.listed("catalogue") if found else ()) for name in one["named_after_others"]
@@ -30,7 +32,10 @@ class Witness:
         return list(zip(found, self._gateway.each("show", [one["uuid"] for one in found]), strict=True))
 
     def ask(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
-        """After the pages of the survey. An object is a problem if it may be all that an image has."""
+        """Check each unclaimed object with Glance, and report it as a problem if it may be the only data of an image.
+
+        Call this after `survey.pages` has run.
+        """
 
         def explain(found: Document, here: Document) -> None:
             uuid = found["uuid"]

@@ -1,4 +1,4 @@
-"""The gateway's part of a take-over: it finds Glance's data in its stores, and talks to the registry."""
+"""The gateway's part of a migration from Glance: it finds Glance's data in its stores, and updates the registry."""
 
 import asyncio
 import hashlib
@@ -28,9 +28,9 @@ from zonegw.takeover.documents import HASHES, OF_DATA, TIMES, WITH_DATA, Documen
 Item = TypeVar("Item")
 Found = TypeVar("Found")
 Files = dict[str, dict[str, int | None]]
-"""Sizes by store and name. One look for a whole batch takes a fraction of the time of one for each file."""
+"""File sizes by store and file name. One lookup for a whole batch is much faster than one for each file."""
 
-# Questions to the stores at a time, which also serve clients.
+# The number of concurrent lookups in the stores, which also serve clients.
 _LOOKUPS_MAX = 16
 _HIDDEN = "no store of this zone has an object of that name, size and beginning, and Glance shows no locations"
 _MEND = "fix that and repeat the command, or give the image up with --waive"
@@ -45,15 +45,16 @@ _REMEDIES = {
 
 
 class Offer(msgspec.Struct):
-    """An image of Glance, with one of these ways to its data:
+    """An image of Glance that the import command offers to the gateway, with one of these hints to locate its data:
 
-    - `urls` of its locations, with Glance's names of their stores. They cost a request for each image.
-    - `stores` of this zone in which URLs of other images have shown Glance's stores to be.
-    - `hidden`: Glance shows no URLs. An object with the image's UUID and size counts if an earlier pass has found it,
-      or if it begins like Glance's data, whose first bytes have the length and the sha256 in `head`.
-    - `copy`: the location of data that were copied for it.
+    - `urls`: its locations, with Glance's names of their stores. They cost one request to Glance for each image.
+    - `stores`: this zone's stores that match the image's stores in Glance, as the URLs of other images have shown.
+    - `hidden`: Glance shows no URLs. An object with the image's UUID and size is used if an earlier import found it, or
+      if its first bytes match `head`, the length and SHA-256 hash of the first bytes in Glance.
+    - `copy`: the location of data that were copied from Glance.
 
-    `replace`: Glance's version wins over changes here. `accept_data`: its hashes in Glance are wrong, and are left out.
+    With `replace`, Glance's version overrides changes made here. With `accept_data`, Glance's hashes are wrong and are
+    left out.
     """
 
     record: Document
@@ -67,14 +68,16 @@ class Offer(msgspec.Struct):
 
 
 class Exported(msgspec.Struct):
-    """What Glance has of an image of the catalogue. `lend`: Glance uses the objects that the zone has adopted."""
+    """Glance's record of an exported image. `lend` means that Glance shares the objects that the image uses in
+    place.
+    """
 
     record: Document
     lend: bool
 
 
 class Ending(msgspec.Struct):
-    """An unfinished import. `is_lent`: another image has an object that is named after this one."""
+    """An image whose import from Glance is to be finished. `is_lent` means that another image uses its object too."""
 
     uuid: str
     state: str
@@ -84,8 +87,11 @@ class Ending(msgspec.Struct):
 
 @dataclass
 class Result:
-    """The outcome `unplaced` asks for URLs or data, and `refused` is a problem. `stores` has this zone's names for
-    those of Glance's stores that URLs have led to."""
+    """The gateway's result for one image or namespace of a migration request.
+
+    The outcome `unplaced` means that the command must supply URLs or data, and `refused` is a problem. `stores` maps
+    Glance's store names to this zone's, as far as the URLs have revealed them.
+    """
 
     outcome: str = ""
     notes: list[str] = field(default_factory=list)
@@ -114,12 +120,17 @@ async def for_each(work: Callable[[Item], Awaitable[Found]], items: Sequence[Ite
 
 
 def namesake(key: str) -> str:
-    """The UUID after which adopted data are named, if Glance or Nova has named them."""
+    """Return the name of the adopted object with this key in lower case. Glance and Nova use an image's UUID as the
+    name.
+    """
     return keys.name_of(key).partition("..")[0].lower()
 
 
 class Zone:
-    """Each method can be repeated. All raise RegistryAway, RegistryRefused, and DataUnavailable if a store is down."""
+    """Carries out the gateway's side of the `zonegw glance` commands. Each method is safe to repeat.
+
+    Methods can raise RegistryAway, RegistryRefused, or DataUnavailable if a data store is down.
+    """
 
     def __init__(
         self,
@@ -176,7 +187,7 @@ class Zone:
         return any(image and record[name] and image[name] == record[name] for name in HASHES)
 
     async def _put_anew(self, item: Document, result: Result, *, dry_run: bool) -> None:
-        """Size and hashes of an image never change, so it is withdrawn first."""
+        """Withdraw an image and import it again, because the size and hashes of an existing image can't change."""
         registry = self._uplink.takeover
         result.outcome = "updated"
         result.notes.append("its data or their hashes are others now, so it is imported anew")
@@ -202,7 +213,7 @@ class Zone:
         return given | {"owner": inward(given["owner"]), "properties": properties, "members": members, "locations": []}
 
     async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
-        """The item for the registry, and what is known of its result."""
+        """Locate an offered image's data, and return the item to send to the registry and the result so far."""
         given = offer.record
         record = self._inward(offer.record)
         result = Result()
@@ -260,7 +271,10 @@ class Zone:
         return places
 
     async def _is_shown(self, offer: Offer, place: InPlace) -> bool:
-        """Whether more than its name and size shows that the object is the image's."""
+        """Return whether an object with the right name and size is proven to hold the image's data.
+
+        The proof is that its first bytes match Glance's or, without those, that an earlier import has used the object.
+        """
         if offer.head is None:
             return not offer.replace and self._adopted_as(offer.record["uuid"], place) is not None
         (length, wanted), found = offer.head, hashlib.sha256()
@@ -274,7 +288,11 @@ class Zone:
     async def _by_urls(
         self, urls: list[tuple[str, str | None]], record: Document, result: Result
     ) -> tuple[list[InPlace], list[str]]:
-        """The objects, and why other URLs lead to none. Older releases left the size of instance snapshots at 0."""
+        """Resolve Glance's location URLs to objects in this zone's stores. Return them, and why other URLs are
+        unusable.
+
+        A recorded size of 0 is ignored, because older OpenStack releases left the size of instance snapshots at 0.
+        """
         places = []
         reasons = []
         size = record["size"]
@@ -295,7 +313,7 @@ class Zone:
         return [at for at in (image["locations"] if image else ()) if at["zone"] == self._zone]
 
     def _adopted_as(self, uuid: str, place: InPlace) -> str | None:
-        """The key under which the image has the object already."""
+        """Return the data key under which the image already uses this object, if it does."""
         in_store = (at["key"] for at in self._here(uuid) if at["store"] == place.store and keys.is_adopted(at["key"]))
         return next((key for key in in_store if keys.name_of(key) == place.name), None)
 
@@ -317,8 +335,11 @@ class Zone:
         ]
 
     async def put_metadef(self, name: str, given: Document, *, dry_run: bool, replace: bool) -> Result:
-        """Namespaces are global, and another region may have brought this one. One that this zone's passes have
-        brought follows Glance until it is changed here."""
+        """Import one namespace of metadata definitions from Glance, and return the outcome.
+
+        Namespaces are global, so another zone may have imported it already. A namespace that differs is overwritten
+        only with `replace`, or if it is unchanged since this zone imported it.
+        """
         definition = given | ({"owner": self._projects.inward(given["owner"])} if "owner" in given else {})
         try:
             before = await self._uplink.metadef(name)
@@ -357,7 +378,10 @@ class Zone:
         return [Result().take(answer) for answer in await self._uplink.takeover.withdraw(uuids, force=force)]
 
     async def finish(self, endings: list[Ending], *, dry_run: bool) -> list[Result]:
-        """The data of deleted images are listed as garbage first: afterwards nothing names them."""
+        """Finish the import of these images, so that this zone owns the objects that they have borrowed from Glance.
+
+        The data of deleted images are listed as garbage first, because nothing refers to them afterwards.
+        """
         results = []
         dead = []
         items: list[tuple[dict[str, Any], Result]] = []
@@ -389,7 +413,10 @@ def _has_new_data(answer: Answer) -> bool:
 
 
 def _passing(ending: Ending, result: Result) -> list[Document]:
-    """The locations whose objects become the image's own. The others get a note."""
+    """Return the locations whose objects pass from Glance's ownership to the image's.
+
+    An object that another image may use too stays borrowed, and gets a note in `result`.
+    """
     passing = []
     for at in ending.locations:
         if not keys.is_borrowed(at["key"]) or "placed_by" in at:

@@ -7,7 +7,7 @@
 | `N`, image number without its last byte | for each file: its serial, and the last bytes of its numbers |
 | `W`, the highest UUID that it may hold | sorted entries: UUID (16 bytes), number (7), revision of the delete (6) |
 
-Many images share a row, since scrubs, snapshots and backups take their time by the row.
+Many images share a row, because the duration of scrubs, snapshots and backups grows with the number of rows.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ _UUIDS_END = prefix_end(ARCHIVED_UUIDS)
 
 
 class Totals(NamedTuple):
-    """How many files were ever added and removed, and images archived. Serials count from 1."""
+    """The archive's counters: files ever added, files ever removed, and images ever archived.
+
+    Serial numbers of files start at 1, so `added` is also the latest serial number.
+    """
 
     added: int = 0
     removed: int = 0
@@ -45,7 +48,11 @@ class Totals(NamedTuple):
 
 
 class File(NamedTuple):
-    """`images` have left the state for this file. `ended_us` is when the last of their histories ended, as an age."""
+    """The state's record of one archive file.
+
+    `images` counts the images that were moved from the state to the file. `ended_us` is the time, by `Context.age_us`,
+    at which the last of their histories ended.
+    """
 
     serial: int
     digest: bytes
@@ -59,7 +66,10 @@ class File(NamedTuple):
 
 
 class Remains(NamedTuple):
-    """An archived image. The state knows `uuid` and `revision`, that of the delete, only if it is asked by UUID."""
+    """The identifiers that the state still has of an archived image.
+
+    `uuid` and `revision` (the revision of the delete) are set only if the image was looked up by UUID.
+    """
 
     number: int
     uuid: str | None = None
@@ -84,7 +94,7 @@ def totals(view: View) -> Totals:
 
 
 def files(view: View) -> list[File]:
-    """Return all files, oldest first: some thousands at most."""
+    """Return the records of all archive files, oldest first. There are a few thousand at most."""
     return [File(*unpack(row)) for _, row in view.scan(file_key(0), prefix_end(ARCHIVE_FILES))]
 
 
@@ -94,14 +104,16 @@ def get_file(view: View, serial: int) -> File | None:
 
 
 def serial_of(view: View, number: int) -> int:
-    """Return the serial of an image's file, which may have expired; 0 if the image is not archived."""
+    """Return the serial number of an image's archive file, which may have expired, or 0 if the image is not
+    archived.
+    """
     row = view.get(_numbers_key(number))
     return 0 if row is None else next((serial for serial, ends in unpack(row) if number & 0xFF in ends), 0)
 
 
 def by_uuid(view: View, uuid: str) -> Remains | None:
     """Return the archived image with this UUID, or None."""
-    if view.get(ARCHIVE_FILES) is None:  # every create asks, and this is quicker than a cursor
+    if view.get(ARCHIVE_FILES) is None:  # every create calls this, and a lookup is faster than a cursor
         return None
     wanted = uuid_bytes(uuid)
     _, row = next(view.scan(ARCHIVED_UUIDS + wanted, _UUIDS_END), (b"", b""))
@@ -112,7 +124,7 @@ def by_uuid(view: View, uuid: str) -> Remains | None:
 
 
 def find(view: View, ref: ImageRef) -> Remains | None:
-    """Return the archived image with this number or UUID; if they differ, the one with the number."""
+    """Return the archived image that `ref` names, or None. If its number and UUID disagree, the number wins."""
     number = ref.get("number")
     found = by_uuid(view, ref["uuid"]) if "uuid" in ref else None
     if number is None or (found is not None and found.number == number):
@@ -121,7 +133,7 @@ def find(view: View, ref: ImageRef) -> Remains | None:
 
 
 def remember(ctx: Context, serial: int, number: int, uuid: str, revision: int) -> None:
-    """Keep number and UUID of an image that has gone to a file."""
+    """Record the number and UUID of an image that was moved to archive file `serial`, so that neither is reused."""
     by_file = dict(ctx.row(_numbers_key(number)) or ())
     by_file[serial] = by_file.get(serial, b"") + bytes((number & 0xFF,))
     ctx.put(_numbers_key(number), pack(list(by_file.items())))
@@ -135,7 +147,9 @@ def remember(ctx: Context, serial: int, number: int, uuid: str, revision: int) -
 
 
 def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
-    """Raise AssertionError if the rows contradict each other, or have a number or UUID of the other images."""
+    """Assert that the archive's rows are consistent, and contain no number or UUID of the unarchived images
+    `others`.
+    """
     for number, uuid in others:
         assert (serial_of(view, number), by_uuid(view, uuid)) == (0, None), f"image {number} is archived too"
     total = totals(view)

@@ -1,6 +1,7 @@
-"""Archiving in apply: a file is announced, tombstones and histories leave the state for it, and it expires.
+"""The commands that register an archive file, move tombstones and histories to it, and expire it.
 
-Apply never sees a file. The leader proposes `archive_images` only when enough voters have it (`raftreg.archive`).
+Apply never reads a file. The leader proposes `archive_images` only when enough voters have the file
+(`raftreg.archive`).
 """
 
 from __future__ import annotations
@@ -27,20 +28,22 @@ from raftreg.state.tables import (
     uuid_key,
 )
 
-# Of one step of the search, and so of one command: some milliseconds.
+# Limits of one step of the search for images to archive, and so of one command. A step takes a few milliseconds.
 _STEP_ROWS_MAX = 200
 _STEP_BYTES_MAX = 512 * 1024
 
 
 class Record(NamedTuple):
-    """What an archive file has of an image. `acts` have the fields of `history.Stored`."""
+    """An image's entry in an archive file: its tombstone and its history. `acts` have the fields of
+    `history.Stored`.
+    """
 
     tombstone: Tombstone
     acts: list[Any]
 
 
 class Due(NamedTuple):
-    """An image to archive, with its packed `Record` and the checksum of the rows that this was made of."""
+    """An image that is ready to be archived, with its packed `Record` and the checksum of the record's source rows."""
 
     number: int
     record: bytes
@@ -48,7 +51,7 @@ class Due(NamedTuple):
 
 
 class _Settled:
-    """Tells which tombstones no command will need or change any more."""
+    """The set of tombstones that may be archived, because no command will need or change them any more."""
 
     def __init__(self, view: View, floor: int) -> None:
         self._view = view
@@ -68,8 +71,11 @@ class _Settled:
 
 
 def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
-    """Return images above number `after` whose deletion was confirmed by `until_us`, and the next `after`, or None at
-    the end. One call reads few rows, so it may find none before the end."""
+    """Return the next images above number `after` that can be archived, and the next `after`, or None at the end.
+
+    An image's deletion must have been confirmed by `until_us`. One call reads few rows, so it may find no image before
+    the end.
+    """
     settled = _Settled(view, read_head(view).floor)
     size = 0
     found: list[Due] = []
@@ -88,20 +94,26 @@ def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
 
 
 def is_expired(file: File, age_us: int, keep_s: int) -> bool:
-    """Whether all histories in a file are old enough. One without images was left by an interrupted leader."""
+    """Return whether an archive file can be deleted: all its histories ended at least `keep_s` ago.
+
+    A file without images counts as expired, since an interrupted leader has left it.
+    """
     return not file.images or age_us - file.ended_us >= keep_s * 1_000_000
 
 
 def add_archive_file(ctx: Context, command: AddArchiveFile) -> ArchiveChanged:
-    """Give a file the next serial. All peers fetch it then."""
+    """Register an archive file under the next serial number. All peers then fetch the file."""
     serial = archived.totals(ctx.view).added + 1
     ctx.insert(file_key(serial), pack(File(serial, command["digest"], command["size"])))
     return _counted(ctx, added=1)
 
 
 def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
-    """Remove tombstones and histories that a file has. Those that differ from their checksum stay: a leader with a
-    damaged row must not make the others drop their good ones."""
+    """Remove from the state the tombstones and histories that an archive file contains.
+
+    Rows that don't match the command's checksums stay: a leader with a corrupt row must not make other peers drop their
+    intact rows.
+    """
     file = archived.get_file(ctx.view, command["serial"])
     settled = _Settled(ctx.view, ctx.head.floor)
     if file is None:
@@ -128,7 +140,7 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
 
 
 def expire_archive(ctx: Context, command: ExpireArchive) -> ArchiveChanged:
-    """Take those of the files off the list that have expired. All peers delete them then."""
+    """Unregister the command's archive files, as far as they have expired. All peers then delete these files."""
     count = 0
     for serial in command["serials"]:
         file = archived.get_file(ctx.view, serial)
@@ -138,6 +150,7 @@ def expire_archive(ctx: Context, command: ExpireArchive) -> ArchiveChanged:
 
 
 def _counted(ctx: Context, added: int = 0, removed: int = 0, images: int = 0) -> ArchiveChanged:
+    """Add to the archive's totals, and return the command's result."""
     before = archived.totals(ctx.view)
     ctx.put(ARCHIVE_FILES, pack([before.added + added, before.removed + removed, before.images + images]))
     return {"serial": before.added + added, "revision": ctx.head.revision}

@@ -1,6 +1,7 @@
-"""Finds the base images that a report on distribution is about. It reads only the indexes of public images.
+"""Selects the base images (public, active and not hidden) for the report on their distribution to the zones.
 
-The functions are generators of short steps, between which the state may change.
+The images are found through listing indexes. The searches are generators that yield after each short step, and the
+state may change between steps.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ _UPLOADS_MAX = 20
 
 
 class BaseImage(NamedTuple):
-    """`copies` says for each zone with an active location, whether that is prefetched."""
+    """The attributes of a public image that the distribution report needs.
+
+    `copies` maps each zone with an active location to whether that copy is prefetched.
+    """
 
     number: int
     uuid: str
@@ -48,9 +52,10 @@ class BaseImage(NamedTuple):
 
 @dataclass
 class Selection:
-    """Base images by number. The `required` ones were asked for, so a newer build is no substitute.
+    """The base images that a distribution report covers, by image number.
 
-    `publishers` are the home zones of the images that were asked for by name.
+    The `required` images were requested by name or UUID, so a newer build is no substitute. `publishers` are the home
+    zones of the images that were requested by name. `left_out` counts the images beyond `IMAGES_MAX`.
     """
 
     images: dict[int, BaseImage] = field(default_factory=dict)
@@ -71,7 +76,10 @@ class Selection:
 def select(
     view: Callable[[], View], now_us: int, terms: Sequence[str], zones: Sequence[str]
 ) -> Generator[None, None, Selection]:
-    """Return the base images with these names or UUIDs that any of the `zones` lists. Empty means all."""
+    """Return the base images whose name or UUID is in `terms`, and that one of `zones` lists.
+
+    Empty `terms` select all base images, and empty `zones` all zones.
+    """
     if not terms:
         return (yield from _public(view, now_us, zones))
     selection = Selection()
@@ -141,7 +149,9 @@ def _pages(view: Callable[[], View], zones: Sequence[str], **filters: str | int)
 def _replacements(
     view: Callable[[], View], now_us: int, zones: Sequence[str], base: BaseImage
 ) -> Generator[None, None, list[AbsentImage]]:
-    """Return a notice if a newer build waits to take the base image's name."""
+    """Return a list with one notice if a newer build is about to take over the base image's name, else an empty
+    list.
+    """
     for images in _pages(view, zones, created_at_min=max(base.created_at, now_us - _UPLOAD_MAX_US)):
         for image in images:
             if _awaits_name(image, base):
@@ -155,7 +165,7 @@ def _replacements(
 
 
 def _awaits_name(image: Image, base: BaseImage) -> bool:
-    """Whether the image was created as the base image's next build: under that name with a date or version."""
+    """Return whether `image` was created as the next build of `base`: under its name plus a date or version."""
     name = image["name"] or ""
     # A build that was rolled back has such a name too, but by a rename.
     if name == base.name or "name" in image["attribute_versions"] or image["status"] not in ("active", *BEFORE_DATA):
@@ -186,6 +196,7 @@ def _essentials(image: Image) -> BaseImage:
 
 
 def _with_equal_names(images: Iterable[BaseImage]) -> set[int]:
+    """Return the numbers of the images that share their name with another image which the same zone lists."""
     by_name = defaultdict[str, list[BaseImage]](list)
     for image in images:
         if image.name:
@@ -214,6 +225,7 @@ def _newest(view: View, name: str) -> Image | None:
 
 
 def _absent(term: str, image: Image | None) -> AbsentImage:
+    """Explain why the name or UUID `term` selects no base image. `image` is the image that it names, if any."""
     if image is None:
         return {"state": "unknown", "message": f"the registry has no image with the name or UUID {term!r}"}
     subject = f"image {image['name'] or ''!r} ({image['uuid']})"

@@ -53,7 +53,7 @@ _Done = TypeVar("_Done")
 
 
 class Refused(Exception):
-    """The state does not allow a command. Raised before anything is written; it becomes the command's result."""
+    """Raised when the state does not allow a command, before anything is written. It becomes the command's result."""
 
     def __init__(self, code: str, message: str, **details: Any) -> None:
         super().__init__(message)
@@ -69,20 +69,21 @@ class Refused(Exception):
 
 
 def command_failed() -> Refused:
-    """The refusal of a command that met a defect of this release. The text is stored, so it is the same for all."""
+    """Return the refusal for a command that hit a bug in apply. Its message is stored, so it contains no details."""
     return Refused("command_failed", "the registry could not apply this command; the log of its peers has the cause")
 
 
 class Context:
-    """An entry that is being applied.
+    """Access to the state's rows and counters while one log entry is applied.
 
-    `time_us` is the state's clock, for dates: the leader's, without its small steps back. `age_us` is for ages: it
-    never decreases, and a clock that jumps ahead advances it by CLOCK_STEP_MAX_US only. `refusing`: the command has
-    failed (`raftreg.state.machine`), and is refused now instead of being carried out. `layout`: that of the complete
-    listing indexes.
+    - `time_us` is the state's clock, used for timestamps. It follows the leader's clock, but ignores small steps back.
+    - `age_us` is the clock for measuring ages. It never decreases, and a forward jump of the leader's clock advances it
+      by at most CLOCK_STEP_MAX_US.
+    - `refusing` is set when the command has raised an exception (`raftreg.state.machine`), and is now to be refused.
+    - `layout` is the layout of the listing indexes that contains all images.
 
-    Two findings save later commands of the entry a search. `is_pruned`: no idempotency row has expired. `last_block`:
-    the key of the ID block that was last asked for.
+    Two fields save later commands of the entry a search. `is_pruned` means that no expired idempotency row is left.
+    `last_block` is the key of the ID block that was looked up last.
     """
 
     __slots__ = (
@@ -134,13 +135,16 @@ class Context:
         return self.head.time_us - self._jumped_us()
 
     def _jumped_us(self) -> int:
-        """By how much the state's clock has jumped so far; below 0 if it has jumped back."""
+        """Return the sum of all jumps of the state's clock, in microseconds. Backward jumps are negative."""
         if self._jumped is None:
             self._jumped = self.row(CLOCK_JUMPS) or 0
         return self._jumped
 
     def advance_time(self, now_us: int) -> None:
-        """Follow the leader's clock, also back: then it was wrong before, or is now."""
+        """Set the state's clock to the leader's time `now_us`, and record any jump so that ages are not affected.
+
+        A large step back is followed too: the leader's clock was either wrong before, or is wrong now.
+        """
         if self.head.is_first_release:
             self.head.time_us = max(self.head.time_us, now_us)
             return
@@ -155,7 +159,7 @@ class Context:
         self.head.time_us = now_us
 
     def close(self, index: int) -> None:
-        """Write the sessions, projects, listing indexes and head; the entry at `index` is applied."""
+        """Finish the entry at `index`: write the changed sessions, projects and listing indexes, and the head row."""
         for session in sorted(self._touched):
             row = self._sessions[session]
             assert row is not None
@@ -216,9 +220,10 @@ class Context:
         self._delete(key)
 
     def reindex(self, number: int, before: Image | None, after: Image | None) -> None:
-        """Have the compact indexes follow a change of an image; None: it does not exist.
+        """Update the compact indexes for a change of an image from `before` to `after`. None means that it doesn't
+        exist.
 
-        Don't change the attributes of either afterwards: the listings are written with `close`.
+        Don't modify either image afterwards: the listing indexes are written only by `close`.
         """
         earlier = self._relisted.get(number)
         self._relisted[number] = before if earlier is None else earlier[0], after
@@ -231,7 +236,9 @@ class Context:
                 self._put(key, b"")
 
     def _write_listings(self) -> None:
-        """In key order, most rows go to the page of the one before."""
+        """Write the entry's changes of the listing indexes, in key order so that consecutive rows mostly share a
+        page.
+        """
         new: list[bytes] = []
         for before, after in self._relisted.values():
             lost, gained = moved_keys(before, after)
@@ -243,7 +250,7 @@ class Context:
     # -- all or nothing -------------------------------------------------------------------------------------------
 
     def attempt(self, action: Callable[[], _Done]) -> _Done:
-        """Run `action`, and undo its writes if it raises Refused. Not for actions on sessions."""
+        """Run `action`, and undo its writes if it raises Refused. The action must not change sessions."""
         outer = self.view
         counters = self.head.counters()
         rows_digest = self.head.rows_digest
@@ -296,6 +303,7 @@ class Context:
         return row
 
     def touch(self, row: Session) -> None:
+        """Mark a session as changed, so that `close` writes it."""
         self._touched.add(row["session"])
 
     def forget_session(self, session: str) -> None:
@@ -313,6 +321,7 @@ class Context:
         return row
 
     def charge(self, row: Project) -> None:
+        """Replace a project's usage and quota by `row`, which `close` writes to the state."""
         self._projects[row["project"]] = row
         self._charged.add(row["project"])
 
@@ -350,7 +359,7 @@ class Context:
         return first
 
     def read_layout(self) -> None:
-        """A step of a migration may have changed it."""
+        """Determine `layout` again, since a step of a migration may have changed the layout of the indexes."""
         self.layout = layout_of(self.view, self.head)
 
     def next_revision(self) -> int:
@@ -419,7 +428,7 @@ def context(view: View) -> Context:
 
 
 def outcome(action: Callable[..., Ok], *arguments: Any) -> Result:
-    """Run a command's function and return the result."""
+    """Call a command's handler, and return its value or its refusal as a `Result`."""
     try:
         return {"ok": action(*arguments)}
     except Refused as refused:

@@ -1,4 +1,4 @@
-"""The rules for metadata definitions. Their limits are part of the stored format, as those of `raftreg.state.commands`.
+"""Validation of metadata definitions. Its limits are part of the stored format, as in `raftreg.state.commands`.
 
 Definitions have the form of Glance's own files and API, so that these can be stored as they are.
 """
@@ -38,7 +38,7 @@ _any_text = text(DEFINITION_BYTES_MAX)
 
 
 def _json(value: Any, name: str, depth: int = 1) -> None:
-    """Check a value that JSON can represent."""
+    """Raise Invalid unless JSON can represent the value, and it is within the limits of size and nesting."""
     if depth > DEFINITION_DEPTH_MAX:
         raise Invalid(f"{name} has more than {DEFINITION_DEPTH_MAX} levels of lists and maps")
     if type(value) is dict:
@@ -57,7 +57,7 @@ def _json(value: Any, name: str, depth: int = 1) -> None:
 
 
 def _properties(value: Any, name: str) -> None:
-    """Check {name: JSON schema}."""
+    """Raise Invalid unless the value maps property names to JSON schemas, each with a title and a type."""
     check_map(value, name)
     for key, schema in value.items():
         check_name(key, f"a key of {name}")
@@ -75,7 +75,7 @@ def _names(value: Any, name: str) -> None:
 
 
 def _named(checks: Mapping[str, Check]) -> Check:
-    """Return the check of a list of maps, each with a name of its own."""
+    """Return a validator for a list of maps, each with a unique `name` and optionally the fields in `checks`."""
 
     def check(value: Any, name: str) -> None:
         check_list(value, name, DEFINITION_BYTES_MAX)
@@ -101,7 +101,7 @@ _DEFINITION: Mapping[str, Check] = {
 
 
 def check_definition(value: Any, name: str) -> None:
-    """Check what a namespace holds. Raises Invalid."""
+    """Raise Invalid unless the value is valid content for a namespace of metadata definitions."""
     check_fields(value, name, _DEFINITION, ())
     if (size := len(tables.pack(value))) > DEFINITION_BYTES_MAX:
         raise Invalid(f"{name} has {size} bytes; a namespace may have {DEFINITION_BYTES_MAX}")

@@ -1,4 +1,4 @@
-"""Deletions in apply: which zones may still have data of a deleted image.
+"""Tracks which zones may still have the data of a deleted image.
 
 A tombstone lists them as `holders`: the zones of the image's locations when it was deleted. When a zone has removed the
 data, its gateway confirms that, and the zone is taken off the list. This does not change the catalogue, so it has no
@@ -21,7 +21,7 @@ def holders(image: Image) -> list[str]:
 
 
 def confirm_deletions(ctx: Context, command: ConfirmDeletions) -> DeletionsConfirmed:
-    """Take the zone off the holders of these images.
+    """Record that a zone has removed the data of deleted images, by taking it off their tombstones' `holders`.
 
     Numbers that are not tombstones, or are confirmed already, are ignored: the command may be a repetition, or the
     delete may be lost with an older epoch.

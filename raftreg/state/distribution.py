@@ -1,4 +1,4 @@
-"""Which zones have each base image, and why the others lack it. Command, console and metrics all show this report."""
+"""The report on which zones have each base image, and why the others lack it, for the CLI, console and metrics."""
 
 from __future__ import annotations
 
@@ -20,17 +20,22 @@ REASONS: Mapping[LackReason, str] = dict(
     )
 )
 LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded", "withdrawn")
-"""Waiting doesn't end these."""
+"""The reasons for lacking an image that waiting does not resolve."""
 NAMES_SHOWN = 5
 NAMES_MAX = 1_000_000
-"""Divided by the number of images, it limits each list of zones: 200 images in 5,000 zones are complete."""
+"""The budget of zone names in a report. Each list of zones is limited to this value divided by the number of images, so
+the lists are complete for 200 images in 5,000 zones.
+"""
 _STEP_PAIRS = 2000
-"""Pairs of a zone and an image: about a millisecond."""
+"""The number of (zone, image) pairs that one step of the report evaluates. That takes about a millisecond."""
 _STEP_ZONES = 100
 
 
 class Query(NamedTuple):
-    """`images` are names or UUIDs. No `images` or no `zones` means all. Each list of zones has at most `names`."""
+    """The images and zones that a distribution report is requested for. An empty sequence selects all.
+
+    `images` are names or UUIDs. `names` is the maximum length of each list of zones in the report.
+    """
 
     images: Sequence[str] = ()
     zones: Sequence[str] = ()
@@ -40,10 +45,12 @@ class Query(NamedTuple):
 def judge(
     zone: Zone, row: holdings.Row | None, epoch: int, images: Iterable[BaseImage]
 ) -> Iterator[tuple[int, LackReason | None]]:
-    """Yield the number of each image that the zone lists, and why it lacks the data; None: it has them.
+    """Yield the number of each image that the zone lists, with the reason why it lacks the data, or None if it has
+    them.
 
-    The zone's report decides, and otherwise its locations. After a restore, the old report and prefetched locations
-    prove nothing: the zone may have dropped the data since.
+    The zone's last report, `row`, decides; for an image that it doesn't mention, the image's locations do. After a
+    restore of the registry, the old report and prefetched locations prove nothing: the zone may have dropped the data
+    since.
     """
     name = zone["zone"]
     is_outdated = row is not None and row["epoch"] != epoch
@@ -64,7 +71,7 @@ def judge(
 
 
 def report(view: Callable[[], View], now_us: int, query: Query) -> Generator[None, None, DistributionReport]:
-    """Return the report, in short steps between which the state may change."""
+    """Build the distribution report. The generator yields after each short step; the state may change between steps."""
     selection = yield from base_images.select(view, now_us, query.images, query.zones)
     tally = _Tally(selection, query.names)
     epoch = Context(view()).epoch()["epoch"]
@@ -81,7 +88,7 @@ def report(view: Callable[[], View], now_us: int, query: Query) -> Generator[Non
 
 
 class _Tally:
-    """Adds up the verdicts of `judge` by image and by zone."""
+    """Accumulates a distribution report: counts, by image and by zone, where data are present or lacking."""
 
     def __init__(self, selection: base_images.Selection, names: int) -> None:
         self._selection = selection

@@ -1,15 +1,15 @@
-"""A new epoch in apply: the first command after `raftreg recover` or `raftreg restore`.
+"""The command that starts a new epoch. It is the first command after `raftreg recover` or `raftreg restore`.
 
 The epoch before may have had changes that this state lacks. Therefore:
 - Image numbers continue in a range that only this epoch uses, so it doesn't matter how far the epochs before got. The
   epoch's number alone doesn't identify it: the same backup can be restored twice as epoch 2. Therefore the first number
-  is at a place in the range that the command brings along (`raftreg.offline.recovery.id_offset`).
+  is at an offset in the range that the command supplies (`raftreg.offline.recovery.id_offset`).
 - The skipped numbers are never issued here. Only a gateway that sends an image of an older epoch again may use its
   number (`raftreg.state.numbers`).
 - Live ID blocks stay live, and sessions stay open. When a gateway opens its session again, it goes back to the last
   operation that this state has, and sends the later ones again (`raftreg.state.sessions`). Fencing the session would
   send writes to the dead-letter queue that are not lost.
-- An image's first change in the epoch records the version that it had before (`raftreg.state.images`). Higher versions
+- An image's first change in the epoch records the version that it had before (`epoch_version`). Higher versions
   that a gateway has seen belong to the epoch before.
 """
 

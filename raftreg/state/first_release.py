@@ -1,13 +1,14 @@
-"""States of release 32406e3, whose feature level 1 is not that of later releases.
+"""Compatibility with states written by the first release, 32406e3, which applies feature level 1 differently.
 
-That release has no index of data keys, and takes its rows for damage. It also applies the same entry to other rows: it
-scopes idempotency keys and follows the clock in another way, checks less of locations, and refuses every actor with a
-`certificate`. Peers that disagree on this lose acknowledged writes. So a state that it wrote keeps its rules
-(`Head.is_first_release`) until the level is raised. Meanwhile its peers can stay in the cluster, or return.
+That release has no index of data keys, and treats the rows of that index as corruption. It also derives other rows from
+the same entry: it scopes idempotency keys and follows the clock differently, checks locations less strictly, and
+refuses every actor with a `certificate`. Peers that disagree on these *rules* lose acknowledged writes. So a state that
+it wrote keeps its rules (`Head.is_first_release`) until the level is raised. Meanwhile peers of that release can stay
+in the cluster, or rejoin it.
 
-The log shows which rules hold: later releases name the certificate in each command of the API, and 32406e3 in none.
-The head records them for the entries that show nothing. Both earlier releases drop that record when they write the
-head, so `adopt` runs again after a downgrade.
+The log shows which rules apply: later releases name the certificate in each command of the API, and 32406e3 never does.
+The head row records the rules for entries that give no such evidence. Releases 32406e3 and 922449c drop that record
+when they write the head, so `adopt` runs again after a downgrade.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _STEP_ROWS = 10_000
 
 
 def plain(command: Any) -> Any:
-    """Return a command of the API as 32406e3 proposes it."""
+    """Return a copy of a command without the actor's fields that the first release, 32406e3, refuses."""
     changed = dict(command)
     if actor := command.get("actor"):
         changed["actor"] = {name: value for name, value in actor.items() if name not in _LATER_ACTOR_FIELDS}
@@ -43,7 +44,7 @@ def plain(command: Any) -> Any:
 
 
 def validate(command: Any) -> None:
-    """Raise Invalid for a valid command that 32406e3 refuses."""
+    """Raise Invalid for a command that this release accepts, but the first release, 32406e3, refuses."""
     for inner in (command, *command.get("operations", ())):
         if any("placed_by" in one for one in (*inner.get("locations", ()), *inner.get("add_locations", ()))):
             raise Invalid(
@@ -52,7 +53,10 @@ def validate(command: Any) -> None:
 
 
 def rules_of(commands: Iterable[Any]) -> Rules:
-    """Return the rules of the leader that proposed an entry with these commands, which may not be valid."""
+    """Infer from an entry's commands whether its leader followed the first release's rules or the later ones.
+
+    The commands need not be valid. The result is `UNKNOWN` if they give no evidence.
+    """
     found = Rules.UNKNOWN
     for command in commands:
         if type(command) is dict and type(command.get("actor")) is dict:
@@ -64,7 +68,10 @@ def rules_of(commands: Iterable[Any]) -> Rules:
 
 
 def follow(view: View, head: Head, commands: list[Any]) -> None:
-    """Take the rules that the next entry shows: a state without image data doesn't show them itself."""
+    """Switch a state at feature level 1 to the rules of the release that proposed the next entry's `commands`.
+
+    This is needed because a state without image data does not reveal which release wrote it.
+    """
     if head.format > 1 or head.rules is Rules.UNKNOWN:
         return
     shown = rules_of(commands)
@@ -76,9 +83,10 @@ def follow(view: View, head: Head, commands: list[Any]) -> None:
 
 
 def adopt(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -> None:
-    """Record the rules of a state, and make its index of data keys fit them.
+    """Record whether a state follows the first release's rules, and rebuild or remove its index of data keys to match.
 
-    `logged` is what its last entries show. With `quickly`, an index that has enough rows counts as complete.
+    `logged` is what the last log entries reveal about the rules. With `quickly`, an index that has enough rows is
+    assumed to be complete.
     """
     head = tables.read_head(view)
     if head.rules is Rules.UNKNOWN:
@@ -98,10 +106,13 @@ def adopt(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -
 
 
 def index_data_keys(view: View, position: bytes, rows_max: int) -> bytes | None:
-    """Add some images to the index, from a position on (empty at first). Returns the next one, or None at the end."""
+    """Add up to `rows_max` images to the index of data keys, starting at `position` (empty for the first call).
+
+    Return the next position, or None at the end.
+    """
     rows = list(islice(view.scan(position or IMAGES, prefix_end(IMAGES)), rows_max))
     for _, packed in rows:
-        with suppress(ValueError, TypeError, LookupError, AttributeError, OverflowError):  # the scrub reports damage
+        with suppress(ValueError, TypeError, LookupError, AttributeError, OverflowError):  # a scrub reports corruption
             view.put_keys(tables.index_keys(tables.unpack(packed), _PLAN))
     return rows[-1][0] + b"\x00" if len(rows) == rows_max else None
 

@@ -1,10 +1,10 @@
-"""The history of an image: who created, shared, changed or deleted it.
+"""The history of an image: who created, shared, changed or deleted it. Each such event is called an *act*.
 
-A write only appends its change record. When compaction removes that, the acts in it are added to one row of their
-image. So a history is that row, followed by what the changefeed still has.
+A write only appends its change record to the changefeed. When compaction removes the record, its acts are added to one
+row of their image. So a history is that row, followed by the acts that are still in the changefeed.
 
-No act is ever removed to make room. Of each kind, the first acts of each user are kept, and further ones are counted in
-the last of these. The row of a deleted image is stored by the revision of the delete, and expires in that order.
+No act is ever removed to free space. For each user and kind, the first acts are kept, and further acts are only counted
+in the last kept one. The row of a deleted image is keyed by the revision of the delete, and expires in that order.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from raftreg.state.tables import (
 )
 
 LEVEL = 3
-"""The feature level from which compaction keeps acts."""
+"""The feature level from which compaction of the changefeed preserves the images' histories."""
 ACTS_OF_USER_MAX = 8
-"""Acts of one kind that are kept of one user and image. Of `shared` and `unshared`: MEMBERS_MAX."""
+"""The most events of one kind and user that an image's history keeps. `shared` and `unshared` have MEMBERS_MAX."""
 ACTS_MAX = 384
-"""More than one user can have. From here on, only the first act of each kind is kept of a user."""
+"""The length of a history from which only each user's first event of a kind is kept. One user can't reach it alone."""
 ACTS_WITH_USER_MAX = 512
-"""From here on, acts of further users are counted without their names. A delete is always kept."""
+"""The length of a history from which events of further users are counted anonymously. A delete is always kept."""
 TEXT_BYTES_MAX = 128
-"""Longer names are cut. IDs of Keystone have 32 or 64 characters."""
-# Of the changefeed, for one page: a few milliseconds.
+"""The length to which strings in a history are truncated. Keystone's IDs have 32 or 64 characters."""
+# Limits of what one page of a history reads from the changefeed. That takes a few milliseconds.
 _SCAN_ROWS_MAX = 4000
 _SCAN_BYTES_MAX = 8 << 20
 _PAGE_ACTS_MAX = 500
@@ -50,7 +50,7 @@ _HEAD_BYTES = 160
 
 
 class Stored(NamedTuple):
-    """An `Act` in a row."""
+    """One event of an image's history (an `Act`), as the tuple that is stored."""
 
     revision: int
     time: int
@@ -66,7 +66,7 @@ class Stored(NamedTuple):
 
 
 def acts_of(change: ImageChange) -> list[Stored]:
-    """Return the acts in a change record. An update that changed nothing has none."""
+    """Return the history events that a change record contains. An update that changed nothing has none."""
     actor = cast("Mapping[str, str | None]", change["actor"])
     who = [_cut(actor.get(name)) for name in ("user", "project", "zone", "certificate", "request_id")]
     found = list(_notable(change))
@@ -100,7 +100,7 @@ def _of_member(change: ImageChange, image: Image, project: str) -> tuple[ActKind
     member = image["members"].get(project)
     if member is None:
         return "unshared", project
-    # Commands of one entry have the same time. Then the audience tells whether the member was there before.
+    # Commands of one entry have the same time, so the previous audience must show whether the member already existed.
     was_there = image["visibility"] == "shared" and project in change.get("before", image)["members"]
     if member["created_at"] == change["time"] and not was_there:
         return "shared", project
@@ -114,7 +114,7 @@ def _cut(text: str | None) -> str | None:
 
 
 class _History:
-    """The acts of one image while compaction adds to them."""
+    """One image's history in memory, which enforces the size limits while compaction adds events."""
 
     def __init__(self, acts: kept_acts.Acts) -> None:
         self.acts: list[Stored] = []
@@ -141,14 +141,18 @@ class _History:
 
 
 class Keeper:
-    """Keeps the acts of the changes that one command of compaction removes. Call `close` at its end."""
+    """Saves the change records that one compaction command removes into the images' histories. Call `close` at the
+    end.
+    """
 
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
         self._histories: dict[int, _History] = {}
 
     def keep(self, packed_change: bytes) -> int:
-        """Add the acts of a change. Returns how many bytes had to be read for that."""
+        """Add the events of a change record to its image's history. Return the bytes of stored history that were
+        read.
+        """
         ctx = self._ctx
         change = unpack_row(packed_change) if ctx.head.level >= LEVEL else None
         if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
@@ -189,7 +193,7 @@ def expire(ctx: Context, keep_s: int) -> None:
 
 
 def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act], int | None]:
-    """Return acts after a revision, oldest first, and the `after` of the next page, or None at the end.
+    """Return a page of an image's history after revision `after`, oldest first, and the next `after` (None at the end).
 
     The changefeed has no index by image, so a page may be empty before the end.
     """

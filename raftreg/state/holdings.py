@@ -1,6 +1,6 @@
-"""Holdings in the state: each zone's last report of the base images that it has and lacks.
+"""Stores each zone's *holdings*: its last report of the base images that it has and lacks.
 
-A report takes no revision. In the changefeed, each zone's report would go to all others, and no gateway needs them.
+A report takes no revision and stays out of the changefeed, which would send it to all zones although none needs it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftreg.state.zones import require_zone
 
 
 class Row(Holdings):
-    """A stored report. If `epoch` is not the current one, a restore may have lost later reports."""
+    """A zone's stored report of its base images. If `epoch` is not current, a restore may have lost later reports."""
 
     epoch: int
 
@@ -25,7 +25,7 @@ def read(view: View, zone: str) -> Row | None:
 
 
 def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
-    """Replace the zone's report."""
+    """Replace a zone's stored report of the base images that it has and lacks."""
     require_zone(ctx, command["zone"])
     row: Row = {**command["holdings"], "epoch": ctx.epoch()["epoch"]}
     if is_changed := row != read(ctx.view, command["zone"]):
@@ -34,7 +34,7 @@ def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
 
 
 def check_rows(view: View) -> None:
-    """Raise AssertionError for a report that must not exist."""
+    """Assert that holdings are stored only from their feature level on, and only for registered, unretired zones."""
     for key, _ in view.scan(HOLDINGS, prefix_end(HOLDINGS)):
         zone = get_zone(view, key.removeprefix(HOLDINGS).decode())
         assert read_head(view).level >= LEVEL, "there are holdings before their feature level"

@@ -1,4 +1,4 @@
-"""Idempotency keys in apply: a repeated command is not applied again, but gets its first result."""
+"""Deduplication by idempotency key: a repeated command is not applied again, but gets its first result."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NESTED = frozenset((dict, list))
 
 
 def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -> Result:
-    """Return the stored result of this key, or run the action and store its result, even if it is a refusal.
+    """Run a command at most once for its idempotency key, and return the first result, even if that is a refusal.
 
     The same key in the same scope with other arguments is refused.
     """
@@ -50,6 +50,9 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
 
 
 def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command) -> Result:
+    """Return the stored result for a repeated command, or a refusal if its arguments differ from the first
+    attempt's.
+    """
     if row.arguments != arguments:
         return Refused(
             "idempotency_mismatch",
@@ -64,7 +67,11 @@ def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command
 
 
 def _names(ctx: Context, command: Command) -> list[bytes]:
-    """Return the name of a new row, then those that an earlier attempt may have left before the level was raised."""
+    """Return the row keys, without the table's prefix, under which the command's result may be stored.
+
+    The first key is used for a new row. A second one finds a row that an earlier attempt left under the rules of the
+    first release, before the level was raised.
+    """
     actor: Actor = command.get("actor") or {}
     # The scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes.
     (scope, earlier), key = _scopes(*map(actor.get, SCOPE)), command["key"].encode()
@@ -74,13 +81,15 @@ def _names(ctx: Context, command: Command) -> list[bytes]:
 
 @lru_cache(maxsize=1024)
 def _scopes(*values: str | None) -> tuple[bytes, bytes]:
-    """Return the hash of these values of SCOPE, and the one that release 32406e3 makes of them."""
+    """Hash an actor's values of SCOPE into two key prefixes: the current one, and that of the first release,
+    32406e3.
+    """
     earlier = [values[SCOPE.index(name)] for name in first_release.IDEMPOTENCY_SCOPE]
     return hash16(pack(values)), hash16(pack(earlier))
 
 
 def _arguments(command: Command) -> list[Any]:
-    """Return the command's arguments in a fixed order."""
+    """Return the command's arguments in a canonical order, without the fields that may differ between attempts."""
     arguments: dict[str, Any] = {**command}
     for name in _PER_ATTEMPT:
         arguments.pop(name, None)
@@ -93,7 +102,7 @@ def _arguments(command: Command) -> list[Any]:
 
 
 def _ordered(value: dict[str, Any] | list[Any]) -> list[Any]:
-    """Return a map as a list of sorted pairs, at every depth."""
+    """Return the value with every map, at any depth, replaced by a list of its sorted pairs."""
     if isinstance(value, list):
         return [_ordered(item) if type(item) in _NESTED else item for item in value]
     return [(pair[0], _ordered(pair[1])) if type(pair[1]) in _NESTED else pair for pair in sorted(value.items())]
@@ -112,7 +121,7 @@ def _prune(ctx: Context) -> None:
         if len(expired) == IDEMPOTENCY_PRUNE_MAX or not _is_expired(ctx, age_us):
             break
         expired.append((age_us, key[9:]))
-    ctx.is_pruned = len(expired) < IDEMPOTENCY_PRUNE_MAX  # an entry has one time
+    ctx.is_pruned = len(expired) < IDEMPOTENCY_PRUNE_MAX  # all commands of an entry have the same time
     for age_us, name in expired:
         _forget(ctx, age_us, name)
 

@@ -1,7 +1,9 @@
-"""The row of an image. A *plain* row is the image as a msgpack map. From feature level 4 on, rows are *compact*.
+"""Encodes and decodes the stored row of an image.
+
+A *plain* row is the image as a msgpack map. From feature level 4 on, rows are *compact*.
 
 A compact row is a msgpack list: the image's history (`raftreg.state.kept_acts`), then its fields by position, with
-strings in short forms (`raftreg.state.words`), then a map of its optional fields. Not repeated are: size and hashes
+strings in short forms (`raftreg.state.words`), then a map of its optional fields. It omits the size and hashes
 in a location that agrees with the image, the owner in the property `owner_id`, and the version of what an upload sets.
 """
 
@@ -15,11 +17,13 @@ from raftreg.state.tables import View, image_key, pack, unpack_row
 from raftreg.state.words import Short, short, short_digits, spelled, uuid_text
 
 LEVEL = 4
-"""From the first step of the migration to this feature level on, new images get compact rows."""
+"""The feature level of compact rows. New images get them from the first step of the migration to this level on."""
 HISTORY_BYTES_MAX = 255
-"""The longest history in a row, about six acts: its length takes one byte."""
+"""The maximum size of a history inside an image's row, about six events. Its length is stored in one byte."""
 
-_LONG_LIST = 0xDC  # msgpack's mark, which two bytes of length follow, and here the mark and the length of the history
+# The first byte of a compact row: msgpack's type "array 16". Two bytes of length follow, then the type and the length
+# of the history, and then the history itself.
+_LONG_LIST = 0xDC
 _HISTORY_AT = 5
 _BLANK: Any = dict.fromkeys(
     (
@@ -197,7 +201,7 @@ def unpack_image(row: bytes) -> Image:
         versions = dict(zip(map(spelled, versions), versions.values(), strict=True))
     if uploaded:
         versions = {**_uploaded_at(uploaded), **versions}
-    image = _BLANK.copy()  # a literal of this size would grow twice
+    image = _BLANK.copy()  # a dict literal of this size would be resized twice
     image["number"], image["uuid"], image["version"] = number, uuid_text(uuid), version
     image["revision"], image["home_zone"], image["owner"] = revision, home_zone, spelled(owner)
     image["name"], image["status"], image["visibility"] = name, spelled(status), spelled(visibility)
@@ -226,7 +230,10 @@ def read_image(view: View, number: int) -> Image | None:
 
 
 def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
-    """Return what a compact row tells of its image's first act: time, Nova's `user_id`, owner and home zone."""
+    """Return the creation time, property `user_id`, owner and home zone of a compact row, still in their stored form.
+
+    The first event of the row's history is encoded relative to these values.
+    """
     fields = unpack_row(row)
     home_zone = fields[5]
     owner = fields[6]
@@ -242,5 +249,5 @@ def history_in(row: bytes) -> bytes:
 
 
 def with_history(row: bytes, history: bytes) -> bytes:
-    """Return a compact row with another history."""
+    """Return a copy of a compact row in which the packed history is replaced by `history`."""
     return row[: _HISTORY_AT - 1] + bytes((len(history),)) + history + row[_HISTORY_AT + row[_HISTORY_AT - 1] :]

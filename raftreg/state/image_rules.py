@@ -1,4 +1,4 @@
-"""What an image may contain at each feature level. Like all of `raftreg.state.commands`, it is part of the format."""
+"""Limits and validators of an image's content at each feature level. They are part of the replicated format."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ PROPERTY_NAME_CHARS_MAX = 255
 MEMBER_CHARS_MAX = 255
 # One for each data store that has the data.
 LOCATIONS_MAX = 128
-# Zones that list an image which is not global, and that import the same one.
+# The most zones that may list an image which is not global, or that may import the same image.
 LISTING_ZONES_MAX = 128
 # The end of the year 9999, after which programs can't represent a date.
 TIME_US_MAX = 253_402_300_799 * 1_000_000
 
 WIDE_LEVEL = 4
-"""From this feature level on, `WIDE` holds in place of the following limits."""
+"""The feature level from which the larger image limits of `WIDE` replace the limits defined below."""
 # The defaults of Glance.
 TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128
 # Properties and tags of one image together: changes, results and listings contain whole images.
@@ -49,10 +49,10 @@ METADATA_BYTES_MAX = 64 * 1024
 IMAGE_BYTES_MAX = 192 * 1024
 
 VISIBILITIES = ("private", "shared", "community", "public")
-"""From the narrowest to the widest."""
+"""The visibilities of an image, from the narrowest to the widest."""
 STATUSES = ("queued", "saving", "active", "deactivated")
 IMPORTED_STATUSES = (*STATUSES, "uploading", "importing", "killed")
-"""An image has the further ones only if it had them in a Glance."""
+"""The statuses that an image imported from Glance may have. Other images have only those in `STATUSES`."""
 DISK_FORMATS = frozenset(("ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2", "vdi", "iso", "ploop"))
 CONTAINER_FORMATS = frozenset(("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed"))
 LOCATION_STATUSES = frozenset(("active", "pending", "deleted"))
@@ -78,7 +78,7 @@ ATTRIBUTES: Mapping[str, Check] = {
     "protected": boolean,
     "os_hidden": boolean,
 }
-"""Core attributes that clients set, with the check of each value."""
+"""The core attributes that clients set, each with the validator of its value."""
 
 DEFAULTS: Attributes = {
     "owner": None, "name": None, "status": "queued", "visibility": "shared", "disk_format": None,
@@ -98,10 +98,10 @@ _LOCATION: Mapping[str, Check] = {
     "md5": or_null(hexadecimal(32)),
     "sha512": or_null(hexadecimal(128)),
     "status": one_of(LOCATION_STATUSES),
-    "placed_by": identifier,  # as clients read it; apply sets it
+    "placed_by": identifier,  # accepted because clients send back what they have read; apply sets the value
 }
 _location = map_of(_LOCATION, ("zone", "store", "key"))
-_FLAGGED = {**_LOCATION, "prefetched": boolean}  # as clients read it from feature level 6 on
+_FLAGGED = {**_LOCATION, "prefetched": boolean}  # clients read this field from feature level 6 on, and may send it back
 _flagged_location = map_of(_FLAGGED, ("zone", "store", "key"))
 check_prefetched = map_of({**_FLAGGED, "status": one_of(("active", "pending"))}, ("zone", "store", "key"))
 
@@ -135,7 +135,10 @@ _MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": 
 
 
 def _are_usual(properties: dict[Any, Any]) -> bool:
-    """Whether names and values pass the checks of every feature level. It looks at all of them at once."""
+    """Return whether one fast check of all properties together shows them to be valid at every feature level.
+
+    False means only that each property must be checked separately.
+    """
     try:
         names = "".join(properties)
         whole = names + "".join(properties.values())
@@ -148,8 +151,11 @@ def _are_usual(properties: dict[Any, Any]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ImageRules:
-    """Limits of an image, and the checks that depend on them, which raise Invalid. `items_max` holds for each of
-    properties, tags and members; `label` checks a tag or the name of a property."""
+    """A set of limits for images, with the validators that depend on them. The validators raise Invalid.
+
+    `items_max` applies separately to properties, tags and members. `label` validates a tag or the name of a property,
+    and `value` the value of a property.
+    """
 
     items_max: int
     metadata_bytes_max: int
@@ -161,7 +167,7 @@ class ImageRules:
 
     @property
     def check_attributes(self) -> Check:
-        """The check of a map of core attributes."""
+        """The validator for a map of core attributes."""
         return map_of(self.attributes, noun="attribute")
 
     def check_metadata_size(self, properties: Mapping[str, str], tags: list[str]) -> None:
@@ -231,7 +237,7 @@ class ImageRules:
             self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
 
     def fields(self) -> Mapping[str, Mapping[str, Check]]:
-        """Return these checks by op and field."""
+        """Return the validators that depend on these limits, by command and field."""
         return {
             "create_image": {"attributes": self.check_attributes, "properties": self.properties, "tags": self.tags},
             "update_image": {
@@ -262,7 +268,7 @@ WIDE = ImageRules(
     text(256 * 1024, nul=True),
     has_listed_in=True,
 )
-"""For what Glance accepts. The largest image takes half of a log entry."""
+"""The image limits from `WIDE_LEVEL` on, which admit what Glance accepts. The largest image fills half a log entry."""
 _OF_ZONES = replace(
     WIDE,
     attributes={
@@ -273,7 +279,11 @@ _OF_ZONES = replace(
 
 
 def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
-    """A zone may have formats of its own, which its gateways check. From other clients they would be typing errors."""
+    """Return the image limits and validators that apply at a feature level.
+
+    From `WIDE_LEVEL` on, a command `in_session` may name any format, since a zone may have custom formats that its
+    gateways check. From other clients, an unknown format would be a typing error.
+    """
     if level < WIDE_LEVEL:
         return NARROW
     return _OF_ZONES if in_session else WIDE
@@ -299,7 +309,7 @@ _RECORD: Mapping[str, Check] = {
 
 
 def check_record(value: Any, name: str, fields: Mapping[str, Check] = _RECORD) -> None:
-    """Check an image of a Glance."""
+    """Raise Invalid unless the value is a valid record of a whole image, as in an import from Glance."""
     check_fields(value, name, fields, ("uuid", *_TIMES))
     WIDE.check_metadata_size(value.get("properties", {}), value.get("tags", []))
 
@@ -312,11 +322,13 @@ WITH_PREFETCHED: Mapping[str, Mapping[str, Check]] = {
     "import_image": {"image": _flagged_record},
     "offer_copy": {"image": _flagged_record},
 }
-"""By op and field, the checks that accept locations with the field `prefetched`."""
+"""The validators that accept locations with the field `prefetched`, by command and field."""
 
 
 def check_new_keys(value: Any, name: str) -> None:
-    """Check a map from the keys of borrowed data to their keys as owned data."""
+    """Validate the key changes that finish an import: each must turn `DIGITS.borrowed.NAME` into
+    `DIGITS.owned.NAME`.
+    """
     check_map(value, name)
     check_location_keys(list(value), name)
     for old, new in value.items():
@@ -325,5 +337,5 @@ def check_new_keys(value: Any, name: str) -> None:
 
 
 def is_borrowed(key: str) -> bool:
-    """Whether the data with this key are another service's, so that no gateway deletes them."""
+    """Return whether a data key names data that another service owns, and that gateways therefore never delete."""
     return key.startswith(".borrowed.", 32)

@@ -1,6 +1,6 @@
-"""Images in apply: create, update with conflicts per attribute, and delete. A deleted image leaves a tombstone.
+"""The commands that create, update and delete images.
 
-The module is long because the three commands share how an image is found, bounded, stored and recorded.
+An update detects conflicts per attribute. A deleted image leaves a tombstone.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from raftreg.state.tables import (
 from raftreg.state.zones import require_zone, zone_row
 
 OTHERS = "*"
-"""The key in `attribute_versions` for all attributes that are not listed there; without it, their version is 1."""
+"""The key in `attribute_versions` that stands for all unlisted attributes. Without this key, their version is 1."""
 
 _TRANSITIONS = {
     "queued": ("saving", "active"),
@@ -124,10 +124,10 @@ def save_new(
     *,
     like: Image | None = None,
 ) -> None:
-    """Store a new image under this number, or under the next one. Raises Refused before anything is written.
+    """Store a new image under `number`, or under the next free number. Raises Refused before anything is written.
 
-    `like` is a version that the registry has lost. The image keeps its server and its replicas, and the caller has
-    checked its number.
+    `like` is an earlier version of the image that the registry has lost. With it, the image keeps that version's server
+    and replicas, and the caller must have checked the number.
     """
     _plan(ctx, command, like, image)
     charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
@@ -156,13 +156,14 @@ def save_new(
 
 
 def _plan(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
+    """Set the fields that the registry derives for an image before it is stored: `replication` and `backup_of`."""
     replication.plan(ctx, before, image, command.get("undeleted") if command["op"] == "update_image" else None)
     if ctx.head.format >= backups.LEVEL:
         backups.stamp(ctx, before, image, command.get("actor") or {})
 
 
 def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
-    """Have these zones list the image; None: all."""
+    """Set the zones whose listings show the image; None means all zones. Refuse unknown and retired zones."""
     for zone in zones or ():
         require_zone(ctx, zone)
     if zones is None:
@@ -172,10 +173,10 @@ def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
 
 
 def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes:
-    """Return the image with the next revision, as its change record has it. Raises Refused if it is too large.
+    """Give the image the next revision, and return it packed for its change record. Raises Refused if it is too large.
 
-    Its history gives way to its content. A change that adds no content is never too large, so that a full image can be
-    deactivated, unprotected and made smaller.
+    To make the image fit, old entries of `attribute_versions` are merged first. A change that adds no content is never
+    too large, so that a full image can be deactivated, unprotected and made smaller.
     """
     image["revision"] = ctx.head.revision + 1
     packed = pack(image)
@@ -198,7 +199,7 @@ def _content_bytes(image: Mapping[str, object]) -> int:
 
 
 def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Image:
-    """Return the image without its number and revision."""
+    """Build the image that a create command describes, still without its number and revision."""
     image: Any = _BLANK | command["attributes"]
     now = ctx.head.time_us
     # A gateway that was disconnected sends the time at which it acknowledged the create; it is never in the future.
@@ -214,7 +215,10 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
 def _record(
     ctx: Context, command: Command, image: Image, packed: bytes | None, changed: list[str], before: Audience | None
 ) -> None:
-    """Append the change record. `before` is the image's audience before the change, if it changed."""
+    """Append an image's change record to the changefeed. `packed` is None for a delete.
+
+    `before` describes who could see the image before the change; it is None if that has not changed.
+    """
     fields: dict[str, object] = {
         "number": image["number"],
         "uuid": image["uuid"],
@@ -233,7 +237,10 @@ def _record(
 
 
 def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[bytes, Image]:
-    """Return the packed row and the image. Raises Refused: image_not_found, image_deleted, image_mismatch."""
+    """Return the stored row and the decoded image that `ref` names.
+
+    Raises Refused if the image is unknown or deleted, or if the number and the UUID belong to different images.
+    """
     number = _number_of(ctx, ref, session)
     packed = ctx.get(image_key(number))
     if packed is None:
@@ -329,7 +336,11 @@ def with_current_images(ctx: Context, result: Result) -> Result:
 
 
 def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Image) -> None:
-    """Refuse a write from another zone unless the home zone's lease is live: otherwise the home zone could conflict."""
+    """Refuse a write from another zone while the image's home zone is unreachable, since it may have conflicting
+    writes.
+
+    Exempt are an administrator's forced write, and the registration of a replica that a rule requires.
+    """
     home = image["home_zone"]
     actor = command.get("actor") or {}
     if home is None or actor.get("zone") in (None, home):
@@ -352,7 +363,7 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
 
 
 def update_image(ctx: Context, command: UpdateImage, session: Session | None = None) -> ImageWritten:
-    """Change attributes, locations and members.
+    """Change an image's attributes, properties, locations and members.
 
     It conflicts only if one of the same attributes has changed since `base_version`. The first change in a new epoch
     records the version before it as `epoch_version`.
@@ -398,7 +409,10 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
 
 
 def _note_change(before: Image, image: Image, changed: list[str]) -> None:
-    """Update what the image has from its import. Further copies and its listing are no user's change."""
+    """Update an image's import flags after a change: clear those that no longer hold, and set `changed_here`.
+
+    Additional copies and changes of `listed_in` don't count as a user's change.
+    """
     if "owner" in changed:
         image.pop("ownerless", None)
     if image["locations"]:
@@ -430,10 +444,11 @@ def save_changed(
     keeps_date: bool = False,
     like: Image | None = None,
 ) -> None:
-    """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
+    """Store `image` as the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
-    Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
-    `like`: see `save_new`. With it, no quota holds, and no update conflicts with this change.
+    Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota. If `like` is
+    given, the image takes its server and replicas from that version instead of `before`. Then quotas are not enforced,
+    and no later update conflicts with this change.
     """
     _plan(ctx, command, like or before, image)
     is_import = command["op"] in IMPORT_OPS or like is not None
@@ -443,7 +458,7 @@ def save_changed(
     image["version"] += 1
     if not keeps_date:
         image["updated_at"] = ctx.time_us
-    if not is_import:  # a user's change that is still on its way must not conflict with a pass
+    if not is_import:  # a user's pending write must not conflict with an import pass
         image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
     if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
@@ -494,7 +509,10 @@ def _check_conflicts(
 
 
 def _always_wins(image: Image, name: str, value: Any) -> bool:
-    """Deactivation and narrower visibility protect data, so they override concurrent changes."""
+    """Return whether setting this attribute overrides a concurrent change instead of conflicting with it.
+
+    Deactivation and narrower visibility do, because they protect data.
+    """
     if name == "status":
         return bool(value == "deactivated")
     if name == "visibility":
@@ -553,7 +571,9 @@ def _change_members(members: dict[str, Member], command: UpdateImage, now_us: in
 
 
 def _check_whole(ctx: Context, before: Image, image: Image) -> None:
-    """Check the rules that concern the whole image."""
+    """Refuse an update whose result is invalid, such as a forbidden status transition, changed data or exceeded
+    limit.
+    """
     was = before["status"]
     status = image["status"]
     rules = rules_at(ctx.head.level)
@@ -592,12 +612,15 @@ def _data_differ(before: Mapping[str, object], image: Mapping[str, object]) -> b
 
 
 def _formats(image: Image) -> tuple[str | None, str | None]:
-    """Return the formats for which the image's data were inspected while they arrived."""
+    """Return the disk and container format, against which the image's data were inspected during the upload."""
     return image["disk_format"], image["container_format"]
 
 
 def _merge_attribute_versions(image: Image, kept: int) -> None:
-    """Merge all but the `kept` newest entries into OTHERS. This can cause false conflicts, but hides none."""
+    """Shrink `attribute_versions` by merging all but its `kept` newest entries into OTHERS.
+
+    This can cause false conflicts, but hides no real one.
+    """
     versions = image["attribute_versions"]
     oldest_first = sorted((version, name) for name, version in versions.items() if name != OTHERS)
     for version, name in oldest_first[: len(oldest_first) - kept]:
@@ -640,7 +663,7 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
 
 
 def remove(ctx: Context, image: Image) -> None:
-    """Remove an image from its table, the indexes and all sums."""
+    """Remove an image's row, its rows in the listing indexes, and its share of the totals of projects and rules."""
     for project in charges(ctx, image, None):
         ctx.charge(project)
     replication.count(ctx, image, None)
@@ -657,7 +680,11 @@ def remove(ctx: Context, image: Image) -> None:
 
 
 def _tombstone(ctx: Context, image: Image) -> Tombstone:
-    """It keeps what listings sort by, so that a listing can continue after an image that was deleted meanwhile."""
+    """Build the tombstone of a deleted image.
+
+    It keeps the attributes that listings sort by, so that a listing can continue after an image that was deleted
+    meanwhile.
+    """
     tombstone: Tombstone = {
         "number": image["number"],
         "uuid": image["uuid"],

@@ -1,8 +1,11 @@
-"""Taking over a Glance: a zone imports its records in passes, and then finishes or withdraws each import.
+"""The commands with which a zone imports the images of a Glance in passes, and then finishes or withdraws each import.
 
-Every command can be repeated. Until its import is finished, an image follows the Glance of its home zone, unless a user
-has changed it here. Another zone with the same image only adds its copies and its listing. A withdrawn image leaves
-nothing but its change records, so its UUID is free again. Its number is not: it was issued singly, outside any block.
+Every command can be repeated. Until its import is finished, an image *follows* the Glance of its home zone: each pass
+updates it, unless a user has changed it here. A *mark* identifies the version of Glance's record that a pass has seen.
+Data that still belong to Glance are *borrowed*.
+
+Another zone with the same image only adds its copies and its listing. A withdrawn image leaves nothing but its change
+records, so its UUID is free again. Its number is not: it was issued singly, outside any block.
 
 An export makes an image an unfinished import too: it follows the Glance that has it now, which may share its data.
 """
@@ -65,7 +68,7 @@ _SET_BY_GLANCE = ("created_at", "updated_at", "size", "virtual_size", *_HASHES)
 
 
 class _Plan(NamedTuple):
-    """What an import does: `image` replaces `before`."""
+    """The effect that importing one image will have: `image` replaces `before`, which is None for a new image."""
 
     outcome: ImportOutcome
     before: Image | None
@@ -77,7 +80,9 @@ class _Plan(NamedTuple):
 
 
 def import_image(ctx: Context, command: ImportImage) -> ImportStep:
-    """Create, update or merge an image. Quotas don't hold: the image exists already."""
+    """Create, update or merge an image from Glance's record. Quotas are not enforced, since the image already
+    exists.
+    """
     outcome, before, image, differs = _plan(ctx, command)
     if before is None:
         images.save_new(ctx, command, image)
@@ -90,7 +95,7 @@ def import_image(ctx: Context, command: ImportImage) -> ImportStep:
 
 
 def try_import(view: View, command: ImportImage) -> ImportStep:
-    """Return what `import_image` would, or raise Refused; it changes nothing."""
+    """Do a dry run of `import_image`: return its result or raise Refused, without changing the state."""
     ctx = Context(view)
     outcome, before, image, differs = _plan(ctx, command)
     charges(ctx, before, image, by_quota=False)
@@ -131,7 +136,11 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
 
 
 def _exported(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
-    """The record is what an export has left in Glance. The image counts as changed here while the two differ."""
+    """Plan the import of `record`, which an export of the image `before` has created in Glance.
+
+    If the exporting zone is the image's home, the image is flagged `changed_here` as long as it differs from the
+    record.
+    """
     zone = command["zone"]
     image = _lent(ctx, command, before)
     differs = [name for name in _differences(_exportable(before), _exportable(record)) if name not in _SET_BY_GLANCE]
@@ -145,7 +154,11 @@ def _exported(ctx: Context, command: ImportImage, before: Image, record: Image) 
 
 
 def _exportable(image: Image) -> Mapping[str, Any]:
-    """Glance takes no property with its own prefix, dates the members itself, and has them for shared images only."""
+    """Return the image reduced to what survives an export to Glance, for comparisons.
+
+    Glance accepts no `os_glance` properties, sets the timestamps of members itself, and has members only for shared
+    images.
+    """
     members = image["members"] if image["visibility"] == "shared" else {}
     return {
         **image,
@@ -156,7 +169,10 @@ def _exportable(image: Image) -> Mapping[str, Any]:
 
 
 def _joined(before: Image, command: ImportImage) -> Image:
-    """Return a copy with the command's mark. An image that no pass has brought is `exported`."""
+    """Return a copy of the image that is marked as an unfinished import of the command's zone.
+
+    If that zone was not importing the image yet, the copy is also flagged as `exported`.
+    """
     zone = command["zone"]
     marks = before.get("imported", {})
     image: Image = {**before, "imported": {**marks, zone: command["mark"]}}
@@ -166,7 +182,7 @@ def _joined(before: Image, command: ImportImage) -> Image:
 
 
 def _lent(ctx: Context, command: ImportImage, before: Image) -> Image:
-    """Return a copy in which the zone's own data are borrowed, where the command names them as Glance's."""
+    """Return a copy of the image in which the zone's data that the command assigns to Glance have `borrowed` keys."""
     named = (at["key"] for at in command["image"].get("locations", ()) if is_borrowed(at["key"]))
     keys = {key.replace(".borrowed.", ".owned.", 1): key for key in named}
     zone = command["zone"]
@@ -177,11 +193,11 @@ def _lent(ctx: Context, command: ImportImage, before: Image) -> Image:
 
 
 def _image_of(ctx: Context, command: ImportImage) -> Image:
-    """Return the record as a new image, without number and locations."""
+    """Convert the command's Glance record to a new image, still without number and locations."""
     given = command["image"]
     zone = command["zone"]
     members = {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()}
-    # Consumers of the feed keep the highest version of a UUID. That of a withdrawn image was below this one.
+    # Changefeed consumers keep the highest version of a UUID. This version is above that of any withdrawn image.
     version = ctx.head.revision + 1
     image = {
         "number": 0,
@@ -207,7 +223,10 @@ def _image_of(ctx: Context, command: ImportImage) -> Image:
 
 
 def _following(before: Image, record: Image) -> Image:
-    """Return the image with all that the record says. Hashes that Glance lacks may have been computed here."""
+    """Return the image updated from Glance's `record`, keeping hashes that were computed here and that Glance lacks.
+
+    Raises Refused if Glance has other data now, or if the owner changes while several zones import the image.
+    """
     fields: Mapping[str, Any] = record
     taken = {name: fields[name] for name in (*_COMPARED, "properties", "members", *_PECULIAR) if name in fields}
     if before["status"] in _WITH_DATA and before["locations"]:
@@ -223,7 +242,10 @@ def _following(before: Image, record: Image) -> Image:
 
 
 def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
-    """The UUID is that of an image which does not follow this zone's Glance."""
+    """Plan the import of a record whose UUID belongs to an existing image that this zone's Glance does not control.
+
+    The zone only adds its copies and its listing. Raises Refused unless both are evidently the same image.
+    """
     zone = command["zone"]
     given = command["image"].get("locations", [])
     is_new = zone not in before.get("imported", ())
@@ -255,12 +277,16 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     image = _with_copies(ctx, before, image, given)
     is_first = "without_data" in before and image["locations"] and "outlives_import" not in image
     if is_first and ctx.head.level >= places.LEVEL and before["created_at"] == record["created_at"]:
-        image["home_zone"] = zone  # or its only data would count as a copy in another zone
+        image["home_zone"] = zone  # otherwise its only data would count as a copy in another zone
     return _Plan("merged" if is_new else "unchanged" if image == before else "updated", before, image, differs)
 
 
 def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record: Image) -> bool:
-    """Whether another zone has imported the very same record, or one that is as old and has all of these data."""
+    """Return whether the existing image and the record evidently come from the same Glance.
+
+    They do if a zone has imported an identical record, or if creation time and status match and the image already has
+    all of the record's data. Below `places.LEVEL`, the result is always False.
+    """
     is_same = (before["created_at"], before["status"]) == (record["created_at"], record["status"]) and all(
         any(at["key"] == new["key"] or places.is_same_object(ctx.view, at, new) for at in before["locations"])
         for new in command["image"].get("locations", ())
@@ -269,7 +295,9 @@ def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record:
 
 
 def _marked(image: Image, command: ImportImage) -> Image:
-    """Return a copy with the command's mark, and without the borrowed data that the zone's Glance no longer names."""
+    """Return a copy of the image with the zone's new import mark, and without borrowed data that Glance no longer
+    names.
+    """
     zone = command["zone"]
     named = {location["key"] for location in command["image"].get("locations", ())}
     kept = [one for one in image["locations"] if one["key"] in named or not _is_borrowed_in(zone, one)]
@@ -277,7 +305,7 @@ def _marked(image: Image, command: ImportImage) -> Image:
 
 
 def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[NewLocation]) -> Image:
-    """Add the locations that the image lacks. What these don't say of the data is as the image says."""
+    """Add the `given` locations to `image`, and return it. Their missing sizes and hashes are taken from the image."""
     had_data = before is not None and before["status"] in _WITH_DATA
     present = {location["key"]: location["zone"] for location in image["locations"]}
     if any(present.get(location["key"], location["zone"]) != location["zone"] for location in given):
@@ -301,7 +329,7 @@ def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[N
 
 
 def _hashes(one: Image, other: Image) -> Iterator[bool]:
-    """Yield for each algorithm of which both have a hash, whether these are equal."""
+    """Compare the hashes of two images: yield whether they are equal, for each algorithm that both images have."""
     pairs = [(one["checksum"], other["checksum"]), (locations.sha512_of(one), locations.sha512_of(other))]
     if one["os_hash_algo"] == other["os_hash_algo"]:
         pairs.append((one["os_hash_value"], other["os_hash_value"]))
@@ -309,7 +337,7 @@ def _hashes(one: Image, other: Image) -> Iterator[bool]:
 
 
 def _place(location: Location | NewLocation) -> tuple[str, str]:
-    """Return the store and the name there, which are the same for borrowed and for owned data."""
+    """Return a location's data store and object name, which stay the same when borrowed data become owned."""
     return location["store"], location["key"].partition(".")[2].partition(".")[2] or location["key"]
 
 
@@ -318,7 +346,7 @@ def _is_borrowed_in(zone: str, location: Location) -> bool:
 
 
 def _differences(one: Mapping[str, Any], other: Mapping[str, Any], more: tuple[str, ...] = ()) -> list[str]:
-    """Return the names of what differs, as change records have them."""
+    """Return the names of the attributes, properties and members in which two images differ, as in change records."""
     names = [name for name in (*_COMPARED, *more) if one.get(name) != other.get(name)]
     for prefix, part in ((PROPERTY_PREFIX, "properties"), (MEMBER_PREFIX, "members")):
         names += [prefix + name for name in one[part] | other[part] if one[part].get(name) != other[part].get(name)]
@@ -342,7 +370,10 @@ def _step(
 
 
 def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
-    """The image follows the zone's Glance no more, and can't be withdrawn. Its borrowed data get their new keys."""
+    """Finish a zone's import of an image: Glance no longer updates it, and the import can no longer be withdrawn.
+
+    Data borrowed from Glance get the new keys that the command names.
+    """
     zone = command["zone"]
     uuid = command["uuid"]
     number: int | None = ctx.row(import_key(zone, uuid))
@@ -372,7 +403,11 @@ def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Locat
 
 
 def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
-    """Take the zone's part out of an image or its tombstone, and remove these if no other zone has a part."""
+    """Undo a zone's unfinished import of an image.
+
+    The image or its tombstone is removed entirely, unless another zone has it too. That needs `force` if a user has
+    changed or deleted the image.
+    """
     zone = command["zone"]
     uuid = command["uuid"]
     refuse_retired(ctx, zone)
@@ -409,6 +444,9 @@ def _unmarked(before: Image, zone: str) -> Image:
 
 
 def _without_part(view: View, before: Image, zone: str) -> Image:
+    """Return a copy of the image without the zone's import and borrowed data, and with another home zone if
+    possible.
+    """
     image = _unmarked(before, zone)
     image["locations"] = [location for location in before["locations"] if not _is_borrowed_in(zone, location)]
     ordinary = [location for location in image["locations"] if "prefetched" not in location]
@@ -438,6 +476,7 @@ def _withdraw_deleted(ctx: Context, command: WithdrawImport, tombstone: Tombston
 
 
 def _forget(ctx: Context, command: WithdrawImport, row: Image | Tombstone, seen_by: Audience) -> None:
+    """Free the UUID of a withdrawn image, delete its history, and append its last change record."""
     ctx.delete_derived(uuid_key(row["uuid"]))
     ctx.delete(history_key(row["number"]))
     ctx.next_revision()

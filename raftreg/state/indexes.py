@@ -1,4 +1,4 @@
-"""The listing indexes (`tables.INDEXES`) in their two layouts, and which of these a state has.
+"""The two on-disk layouts of the listing indexes (`tables.INDEXES`), and the choice between them.
 
 In the *plain* layout of `raftreg.state.tables`, each index has rows of its own. The *compact* one, for images with
 compact rows, has shorter keys, and one row serves several indexes: a reader merges a few runs of rows.
@@ -46,7 +46,7 @@ from raftreg.state.words import short, spelled
 PREFIXES = b"abcdefghijklmnop"
 """The first bytes of all keys of the compact layout."""
 ANY_ZONE = "*"
-"""The value of `held_by` for an image without owner."""
+"""The pseudo-zone under which the index `held_by` lists images without an owner."""
 
 _KIND = ("status", "visibility", "disk_format", "container_format")
 _BY_NAME = {"private": b"e0", "shared": b"e1", "community": b"e2", "public": b"e3"}
@@ -57,7 +57,8 @@ _sources = itemgetter("tags", "members", "visibility", "created_at")
 _HOME = b"1"
 _DATA = b"2"
 _BOTH = b"3"
-# Times before the year 4235 take 7 bytes, numbers below 2^29 take 4. The last two bits of a key tell which is longer.
+# Times before the year 4235 take 7 bytes, numbers below 2^29 take 4. The last two bits of a key show whether its time
+# or its number has the long form.
 _SHORT_TIME_END = 0xFE << 48
 _SHORT_NUMBER_END = 1 << 29
 _LONG_NUMBER = 1
@@ -99,7 +100,10 @@ def _hashed(value: str) -> bytes:
 
 @lru_cache(maxsize=16)  # apply looks for a new key, then writes it
 def _of_data(key: str) -> bytes:
-    """Apply reads all images under this prefix, so collisions must be hard to make."""
+    """Return the index prefix for a data key.
+
+    The hash is cryptographic because apply reads all images under the prefix, so collisions must be hard to produce.
+    """
     return b"p" + blake2b(key.encode(), digest_size=7).digest()
 
 
@@ -114,17 +118,20 @@ def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
 
 
 def compact_keys(image: Image) -> list[bytes]:
-    """Return the keys of an image in the compact layout. One may occur twice."""
+    """Return all index keys of an image in the compact layout. A key may occur twice."""
     return _listing_keys(image) + data_keys(image)
 
 
 def data_keys(image: Image) -> list[bytes]:
-    """Return those of `compact_keys` that lead from data to their image."""
+    """Return the compact index keys through which the image is found by the keys of its data."""
     return [_of_data(at["key"]) + _number(image["number"]) for at in image["locations"]]
 
 
 def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[bytes], Iterable[bytes]]:
-    """Return the keys that an image loses and gains with a change, without `data_keys`: apply reads no others."""
+    """Return the listing index keys that an image loses, and those that it gains, by changing from `before` to `after`.
+
+    The keys of `data_keys` are left out: apply reads these, so `Context.reindex` writes them at once.
+    """
     if before is None or after is None:
         return _listing_keys(before) if before else (), _listing_keys(after) if after else ()
     # Tags and members can have thousands of keys.
@@ -176,32 +183,39 @@ def _keys_of_values(image: Image, end: bytes) -> Iterator[bytes]:
 
 
 class Run(NamedTuple):
-    """The rows with `prefix`. The place of each in the order of its index is `lead`, then the rest of its key."""
+    """A contiguous range of index rows: those whose keys start with `prefix`.
+
+    A row's position in the sort order of its index is `lead`, followed by the rest of its key.
+    """
 
     prefix: bytes
     lead: bytes = b""
 
 
 class Layout:
-    """Reads the plain layout. `sorts` encodes the values by which indexes are ordered."""
+    """The reader of listing indexes in the plain layout, and the base class for the compact layout.
+
+    `sorts` has the encoder of each attribute by which indexes are ordered.
+    """
 
     sorts: Mapping[str, Callable[[Any], bytes]] = SORTS
 
     def place(self, row: Image | Tombstone, sort: str) -> bytes:
-        """Return the position of an image in an order."""
+        """Return the bytes that give an image's position in a listing sorted by `sort`."""
         return tables.sort_end(row, sort)
 
     def end(self, key: bytes) -> bytes:
-        """Return the part of a key that is the same in all indexes: creation and number."""
+        """Return the suffix of an index key that is the same in all indexes: the image's creation time and number."""
         return key[-16:]
 
     def number(self, key: bytes) -> int:
         return tables.number_of_index_key(key)
 
     def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
-        """Return runs that hold all images of an index with the values in `equal`, which has one for its scope.
+        """Return the ranges of index rows that contain all images with the attribute values in `equal`.
 
-        If it has one for its sort too, they are ordered by creation.
+        `equal` must have a value for the index's scope. If it also has one for the sort attribute, the ranges are
+        ordered by creation time.
         """
         only = self.sorts[index.sort](equal[index.sort]) if index.sort in equal else b""
         return [Run(prefix + only) for prefix in self._prefixes(index, equal)]
@@ -210,7 +224,10 @@ class Layout:
         return [index.prefix + (b"" if index.scope is None else tables.scope_value(equal[index.scope]))]
 
     def lists(self, view: View, name: str, value: Any) -> list[bytes]:
-        """Return prefixes of rows, each ordered by creation, that hold all images with a value of one of LISTED."""
+        """Return the key prefixes under which all images with `value` for the attribute `name` are indexed.
+
+        `name` must be in LISTED. The rows under each prefix are ordered by creation time.
+        """
         return [run.prefix for run in self.runs(view, LISTED[name], {name: value})]
 
     def number_with_data(self, view: View, key: str) -> int | None:
@@ -245,12 +262,15 @@ class _Compact(Layout):
         ]
 
     def _kinds(self, view: View) -> Iterator[bytes]:
-        """Yield the prefixes of the kinds in use: some dozens, since all four attributes are enumerations."""
+        """Yield the index prefix of each combination of status, visibility and both formats that is in use.
+
+        There are only a few dozen, since all four attributes are enumerations.
+        """
         key = view.first_key(b"d")
         while key.startswith(b"d"):
             prefix = key[: -_END_BYTES[key[-1] & 3]]
             yield prefix
-            key = view.first_key(max(prefix + b"\xff", key + b"\x00"))  # a damaged key must not make a loop
+            key = view.first_key(max(prefix + b"\xff", key + b"\x00"))  # a corrupt key must not cause an endless loop
 
     def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
         scope = index.scope
@@ -264,7 +284,9 @@ class _Compact(Layout):
         return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + of]
 
     def lists(self, view: View, name: str, value: Any) -> list[bytes]:
-        """Also for `held_by`, which only this layout has."""
+        """Return the key prefixes under which images with this value are indexed. This layout also supports
+        `held_by`.
+        """
         return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().lists(view, name, value)
 
     def number_with_data(self, view: View, key: str) -> int | None:
@@ -280,13 +302,14 @@ class _Compact(Layout):
 PLAIN = Layout()
 COMPACT = _Compact()
 LISTED = {index.scope or index.sort: index for index in INDEXES if index.scope is None or index.sort == "created_at"}
-"""For each attribute or scope that has one, the index that lists the images with one value."""
+"""The index to use for finding the images with a given value, by the name of the attribute or scope."""
 
 
 def layout_of(view: View, head: Head | None = None) -> Layout:
-    """Return the layout that has all images. Apply must pass its own head, which it writes last.
+    """Return the index layout that currently contains all images.
 
-    That is the plain one until the migration has converted the last row (`raftreg.state.to_compact`).
+    That is the plain layout until the migration has converted the last row (`raftreg.state.to_compact`). Apply must
+    pass its own `head`, since the stored head is updated only at the end of an entry.
     """
     head = head or tables.read_shared_head(view)
     if head.level >= LEVEL:

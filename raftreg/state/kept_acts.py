@@ -1,4 +1,4 @@
-"""Where the acts that compaction has kept of an image are stored (`raftreg.state.history`).
+"""Stores the part of an image's history that has left the changefeed (`raftreg.state.history`).
 
 A short history is part of the image's compact row. LMDB leaves pages half empty when it splits them, so bytes that come
 later cost next to nothing there. A long history, and that of a plain row or a deleted image, is a row of table `H`.
@@ -15,11 +15,11 @@ from raftreg.state.tables import View, history_key, image_key, pack, unpack
 from raftreg.state.words import short, spelled
 
 Acts = Sequence[Sequence[Any]]
-"""Each has the fields of `history.Stored`."""
+"""The stored events of an image's history, each a sequence with the fields of `history.Stored`."""
 
 
 def read(view: View, number: int) -> tuple[Acts, int]:
-    """Return the acts of an image, and the bytes of the rows that `write` would replace."""
+    """Return the stored history of an image, and the size in bytes of the row that `write` would replace."""
     row = view.get(image_key(number))
     own = view.get(history_key(number))
     if own is not None:
@@ -28,7 +28,7 @@ def read(view: View, number: int) -> tuple[Acts, int]:
 
 
 def write(ctx: Context, number: int, acts: Acts) -> None:
-    """Replace the acts of an image. A history that has left the image's row never returns."""
+    """Replace the stored history of an image. A history that has outgrown the image's row keeps a row of its own."""
     key = image_key(number)
     if ctx.get(history_key(number)) is None and (row := ctx.get(key)) is not None and is_compact(row):
         history = _packed_for(row, acts)
@@ -39,13 +39,13 @@ def write(ctx: Context, number: int, acts: Acts) -> None:
 
 
 def move_out(ctx: Context, number: int, row: bytes) -> None:
-    """Keep the acts in a row that is being deleted or replaced."""
+    """Copy the history out of an image's row, which is being deleted or replaced, into a row of its own."""
     if acts := in_row(row):
         ctx.insert(history_key(number), pack(acts))
 
 
 def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
-    """Return the next row of an image with the history in its last one. If it no longer fits, it moves out."""
+    """Return an image's `new` row with the history of its `old` row. A history that no longer fits gets its own row."""
     if not (history := history_in(old)):
         return new
     if origin_in(old) != origin_in(new) and not (history := _packed_for(new, in_row(old))):
@@ -54,15 +54,16 @@ def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
 
 
 def _before_first(row: bytes) -> tuple[int, int, tuple[Any, ...]]:
-    """Return what the first act is compared with: revision, time and last fields."""
+    """Return the revision, time and trailing fields relative to which the first history event in a row is encoded."""
     time, user, project, zone = origin_in(row)
     return 0, time, (user, project, zone, None, 0, None)
 
 
 def _packed_for(row: bytes, acts: Acts) -> bytes:
-    """Return acts as a row holds them; empty if they are too long for that.
+    """Encode history events for storage inside an image's row. Return empty bytes if they don't fit.
 
-    Revision and time count from the act before, and last fields that equal its ones are left out.
+    Revision and time are stored as differences from the previous event. Trailing fields that equal the previous event's
+    are omitted.
     """
     found = []
     (last_revision, last_time, last) = _before_first(row)
@@ -81,7 +82,7 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
 
 
 def in_row(row: bytes) -> Acts:
-    """Return the acts in the row of an image."""
+    """Decode the history events that are stored inside an image's row."""
     if not (packed := history_in(row)):
         return []
     acts = []

@@ -1,6 +1,6 @@
-"""Late hashes in apply: data that were registered unread get their hashes from the zone that has them.
+"""Adds hashes to an image whose data were registered without being read. The zone that has the data computes them.
 
-Such an update only fills gaps. It conflicts with no other write, and brings back no location that was removed.
+Such an update only fills gaps. It conflicts with no other write, and restores no location that was removed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ _OTHER_CHANGES = ("unset", "remove_locations", "set_members", "remove_members")
 
 
 def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
-    """Return the image with the hashes of the command's location, and the names of what changed. Raises Refused."""
+    """Return a copy of the image completed with the command's hashes, and the names of the changed attributes.
+
+    Raises Refused, for example if the hashes contradict those that the image has.
+    """
     key, md5, sha512 = _measured(command)
     old = next((at for at in before["locations"] if at["key"] == key), None)
     if old is None or before["status"] not in ("active", "deactivated"):
@@ -37,7 +40,10 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
 
 
 def _measured(command: UpdateImage) -> tuple[str, str, str]:
-    """Return key, md5 and sha512. `set` repeats the hashes as the sender shows them meanwhile, and has no effect."""
+    """Return the key, md5 and sha512 of the command's single location. Refuse a command with any other change.
+
+    The command's `set` may repeat the hashes, as the sender shows them while the write is pending. That has no effect.
+    """
     given = command.get("add_locations") or ()
     has_more = any(command.get(name) for name in _OTHER_CHANGES) or (command.get("set") or {}).keys() - _ATTRIBUTES
     if len(given) == 1 and not has_more and (md5 := given[0].get("md5")) and (sha512 := given[0].get("sha512")):

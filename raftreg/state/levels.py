@@ -1,4 +1,4 @@
-"""Feature levels in apply: raising the level, and the migration that belongs to it.
+"""The command that raises the feature level, and runs the new level's migration.
 
 A feature level is a set of row formats, commands, fields and limits that all members of a cluster support. An operator
 raises it by one when every member supports the next (`raftreg.peer.levels`). Until then, a newer release behaves like
@@ -22,7 +22,10 @@ from raftreg.state.servers import backups, changes
 from raftreg.state.tables import MIGRATION, UnknownLevel, pack
 
 Migration = Callable[[Context, bytes, int], bytes | None]
-"""Converts a number of rows from a position on (empty at first). Returns the next position, or None at the end."""
+"""A function that takes one step of a migration: it converts a bounded number of rows from a position on.
+
+The first position is empty. The function returns the next position, or None at the end.
+"""
 
 MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate, backups.LEVEL: changes.migrate}
 """Migrations by the level that they lead to. A level without one keeps all rows as they are."""
@@ -33,7 +36,7 @@ def _index_data_keys(ctx: Context, position: bytes, rows_max: int) -> bytes | No
 
 
 def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
-    """Take one step to the next level."""
+    """Take one step of the migration to the next feature level. The last step puts that level into force."""
     wanted = command["level"]
     head = ctx.head
     if wanted <= head.level:

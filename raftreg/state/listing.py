@@ -36,11 +36,13 @@ from raftreg.state.tables import (
 )
 
 SCAN_ROWS_MAX = 1000
-"""The most rows that one call reads, including those that the filters exclude. Also the most images with the same name,
-owner, tag or other selective value that are sorted for a page."""
+"""The most rows that one call reads, including rows that the filters exclude.
+
+It also limits how many images with the same name, owner, tag or other selective value are sorted in memory for a page.
+"""
 
 RARE_ROWS_MAX = 100
-"""The most images with the same status, format or visibility that are sorted for a page."""
+"""The most images with the same status, format or visibility that are sorted in memory for a page."""
 
 SORT_KEYS = (*SORTS, "uuid", "number")
 EQUAL = (
@@ -65,9 +67,9 @@ EQUAL = (
     "protected",
     "os_hidden",
 )
-"""Filters by one value, starting with the most selective. Those with an index come first."""
+"""The names of the equality filters, starting with the most selective. Filters with an index come first."""
 BETWEEN = ("size", "created_at", "updated_at")
-"""Filters by a range: NAME_min, NAME_max."""
+"""The attributes that have the range filters NAME_min and NAME_max."""
 
 _SELECTIVE = frozenset(EQUAL[: EQUAL.index("status")])
 # Looking an image up under more prefixes takes longer than reading it.
@@ -79,9 +81,10 @@ Matches = Callable[[Image], bool]
 
 @dataclass(frozen=True, slots=True)
 class _Path:
-    """A way to read images in the wanted order: `source` is a listing index, or the prefix of a table.
+    """An access path: a way to read images in the requested order.
 
-    `place` returns an image's position in it. `ranks` are those of the filters that it covers.
+    `source` is a listing index, or the prefix of a table. `place` returns an image's position in the source. `ranks`
+    are the positions in EQUAL of the filters that the path covers.
     """
 
     source: Index | bytes
@@ -98,7 +101,7 @@ class _Path:
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    """The filters: (name, value) pairs that must be equal, ranges by name, and a function that checks all of them."""
+    """The parsed filters of a listing: equality filters, ranges by name, and a predicate that checks all filters."""
 
     equal: tuple[tuple[str, Any], ...]
     between: Mapping[str, tuple[int | None, int | None]]
@@ -190,7 +193,7 @@ def _page_along(
 
 
 def _places(view: View, run: Run, start: bytes, end: bytes, descending: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Yield place and value of the rows of a run with start <= place < end."""
+    """Yield the sort position and value of each row in `run` whose position is at least `start` and below `end`."""
     prefix, lead = run
 
     def key_at(place: bytes) -> bytes:
@@ -225,7 +228,7 @@ def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
 
 
 def _few(view: View, layout: Layout, wanted: _Wanted, path: _Path) -> list[Image] | None:
-    """Return all matching images if a filter that the path does not cover matches few; otherwise None."""
+    """Return all matching images if a filter that `path` does not cover leaves few enough to sort; otherwise None."""
     best = min(path.ranks, default=_NO_RANK)
     name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), ("", None))
     if name not in LISTED:
@@ -256,7 +259,7 @@ def _page_of(
 
 
 def _paths(layout: Layout, wanted: _Wanted, sort: str) -> Iterator[_Path]:
-    """Yield all paths with the wanted order."""
+    """Yield each access path that reads images in the order `sort` and can be used with these filters."""
     if sort == "uuid":
         yield _Path(UUIDS, lambda row: uuid_bytes(row["uuid"]), end=b"\xff" * 17)  # a UUID may begin with 0xff
         return
@@ -315,14 +318,14 @@ def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
 
 
 class Reach:
-    """Whether data is in a live zone. Each zone is read once."""
+    """Checks whether the data of images are in a live zone, and caches the liveness of each zone."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._live: dict[str | None, bool] = {None: True}
 
     def has_data(self, image: Image) -> bool:
-        """Whether an image's data is available, or it has no data yet.
+        """Return whether an image has an available copy of its data, or is not expected to have data yet.
 
         A location without zone is in a store that clients reach without a gateway.
         """

@@ -1,10 +1,10 @@
-"""Locations in apply: who may name a copy of image data, and which copies an image may have.
+"""The rules for an image's locations: who may add or remove a copy of its data, and which copies it may have.
 
 - A data key belongs to one image: a zone deletes the data of a deleted image by their keys.
 - A gateway names, changes and removes copies in its own zone, and those that it put into another zone (`placed_by`).
-  Nobody else but an operator can take a copy away from an image.
+  Otherwise, only an operator can remove a copy from an image.
 - The data of an active image never change: a new copy has the size and the sha512 of the image.
-- An object in a place that two zones use is a location of one of them.
+- An object in storage that two zones share is a location of only one of them.
 - A retired zone gets no copy.
 """
 
@@ -21,7 +21,7 @@ _WITH_DATA = ("active", "deactivated")
 
 
 def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor | None) -> list[Location]:
-    """Return the image's locations with new ones, which replace those with the same keys. Raises Refused."""
+    """Return the image's locations plus the `new` ones, which replace any with the same keys. Raises Refused."""
     zone = (actor or {}).get("zone")
     by_key = {location["key"]: location for location in image["locations"]}
     if ctx.head.is_first_release:
@@ -43,7 +43,7 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
 
 
 def removed(image: Image, keys: Sequence[str], actor: Actor | None) -> list[Location]:
-    """Return the image's locations without those with these keys. Raises Refused."""
+    """Return the image's locations except those with `keys`. Raises Refused if the actor may not remove one."""
     zone = (actor or {}).get("zone")
     for location in image["locations"]:
         if location["key"] in keys:
@@ -55,7 +55,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
     # The defaults first: the order of a row's fields is part of the stored format.
     location: Location = {"size": None, "md5": None, "sha512": None, "status": "active", **given}
     placed_by = old.get("placed_by") if old is not None and old["zone"] == location["zone"] else zone
-    location.pop("placed_by", None)  # of a location that the sender has read
+    location.pop("placed_by", None)  # the sender may have copied it from a location that it read
     location.pop("prefetched", None)
     if placed_by is not None and placed_by != location["zone"]:
         location["placed_by"] = placed_by
@@ -63,7 +63,10 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
 
 
 def check_right(zone: str | None, location: Location, what: str) -> None:
-    """`zone` is that of the gateway that sent the command; None: it came from an operator."""
+    """Refuse the change or removal of a location by a gateway whose zone neither has the copy nor has placed it.
+
+    `zone` is the zone of the sending gateway, or None for an operator, who may change any location.
+    """
     if zone in (None, location["zone"], location.get("placed_by")):
         return
     raise Refused(
@@ -91,13 +94,16 @@ def check_last_copy(before: Image, image: Image) -> None:
 
 
 def sha512_of(image: Image) -> str | None:
-    """Return the sha512 of the data. The copies of an image that has none itself must agree with each other."""
+    """Return the sha512 of the image's data, if known: from the image, or else from its locations, which must agree."""
     sha512 = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
     return sha512 or next((at["sha512"] for at in image["locations"] if at["sha512"] is not None), None)
 
 
 def check_data(before: Image | None, image: Image) -> None:
-    """Refuse copies of other data than the image has. `before` is the image before the change."""
+    """Refuse new locations whose size or sha512 differs from that of an active or deactivated image.
+
+    `before` is the image before the change.
+    """
     if image["status"] not in _WITH_DATA:
         return
     had_data = before is not None and before["status"] in _WITH_DATA

@@ -1,4 +1,4 @@
-"""Metadata definitions in apply: descriptions of the properties that images, flavors and volumes can have.
+"""The command that stores metadata definitions, which describe the properties of images, flavors and volumes.
 
 A namespace is one row with all that is in it, so that a change of any part is one command with one revision.
 """

@@ -1,4 +1,4 @@
-"""Image numbers in apply: one counter issues single numbers and ID blocks, so that no two images have the same number.
+"""The ID allocator: one counter issues single image numbers and ID blocks, so that no number is issued twice.
 
 The numbers that a new epoch skipped are stored as a block without gateway: the epoch before may have issued them. They
 are never issued again, but a gateway that sends an image of that epoch again may use its number.
@@ -66,7 +66,10 @@ def grant_block(ctx: Context, command: GrantBlock) -> BlockGranted:
 
 
 def seal_blocks(ctx: Context, command: SealBlocks) -> BlocksSealed:
-    """Seal the live blocks of a session, by default the one in force. No new image can use their numbers."""
+    """Seal the ID blocks of a session, so that no new image can use their numbers.
+
+    The default session is the gateway's current one.
+    """
     gateway = gateway_row(ctx, command["gateway"])
     name = command.get("session") or (gateway["session"] if gateway is not None else None)
     session = ctx.session(name) if name is not None else None
@@ -79,7 +82,7 @@ def seal_blocks(ctx: Context, command: SealBlocks) -> BlocksSealed:
 
 
 def seal_all(ctx: Context, session: Session) -> int:
-    """Seal the live blocks of a session; return how many."""
+    """Seal all live ID blocks of a session against further use, and return how many there were."""
     blocks = session["blocks"]
     session["blocks"] = []
     for first in blocks:
@@ -129,7 +132,10 @@ def skip_to(ctx: Context, next_id: int) -> bytes | None:
 
 
 def check_floor(ctx: Context, highest: int) -> None:
-    """Refuse a gateway's report that would skip too many numbers, or those of the next epoch."""
+    """Refuse a gateway's `highest` known image number if continuing above it would skip too many numbers.
+
+    The skipped numbers must not reach into the range of the next epoch either.
+    """
     beyond = highest + 1 - ctx.head.next_id
     if beyond > min(FLOOR_RAISE_MAX, ctx.ids_left()):
         raise Refused(
@@ -143,7 +149,7 @@ def check_floor(ctx: Context, highest: int) -> None:
 
 
 def raise_floor(ctx: Context, command: Command, highest: int) -> None:
-    """Continue above `highest`, which an older epoch has issued."""
+    """Make the allocator continue above `highest`, an image number that an older epoch has issued."""
     packed = skip_to(ctx, highest + 1)
     if packed is not None:
         ctx.next_revision()
@@ -151,7 +157,7 @@ def raise_floor(ctx: Context, command: Command, highest: int) -> None:
 
 
 def live_session(ctx: Context, session: str, gateway: str) -> Session:
-    """Return the session. Refused if it is unknown, fenced or belongs to another gateway."""
+    """Return a gateway's session. Raises Refused if it is unknown, is fenced, or belongs to another gateway."""
     row = ctx.session(session)
     if row is None or row["gateway"] != gateway:
         raise Refused("session_unknown", f"gateway {gateway} has no session {session}; open it first")
@@ -181,7 +187,7 @@ def claim(ctx: Context, command: Command, number: int, session: Session | None) 
 
 
 def was_lost(ctx: Context, number: int, zone: str | None) -> bool:
-    """Whether the number is unused, and an earlier epoch may have bound it to an image of this zone."""
+    """Return whether an image number is unused here, but an earlier epoch may have given it to an image of `zone`."""
     block = _block_around(ctx, number)
     is_earlier = block is not None and block["zone"] in (None, zone) and number < ctx.epoch()["next_id"]
     return is_earlier and not _is_used(ctx, number)
@@ -198,7 +204,7 @@ def _holds(block: Block, command: Command, session: Session | None) -> bool:
 
 
 def _block_around(ctx: Context, number: int) -> Block | None:
-    """Don't change the result."""
+    """Return the ID block that contains `number`, or None. The block is cached, so don't modify it."""
     if ctx.last_block is not None and (value := ctx.get(ctx.last_block)) is not None:
         block = _shared_block(value)
         if block["first"] <= number <= block["last"]:

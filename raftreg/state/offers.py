@@ -1,7 +1,8 @@
-"""Offers in apply: a zone registers a copy again that the registry has lost, as in a restore. An offer can be repeated.
+"""The command `offer_copy`, with which a zone registers a copy that the registry has forgotten, as after a restore.
 
 A zone names only its own data. It registers a whole image only if that was its own, or if an operator has retired the
-image's home zone. The image is then at home in the offering zone, so no gateway makes an image of another zone.
+image's home zone. The image is then at home in the offering zone, so no gateway makes an image of another zone. An
+offer can be repeated.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ _OF_DATA = (
 
 
 def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
-    """Add the copy to its image, or record it as a retained copy of a deleted image. Quotas don't hold."""
+    """Register a zone's copy again: add it to its image, or record it as a retained copy of a deleted image.
+
+    If the registry has lost the whole image, the image is created again. Quotas are not enforced.
+    """
     require_zone(ctx, command["zone"])
     offered = _image_of(command)
     copy: CopyRef = {"uuid": offered["uuid"], "number": offered["number"], "created_at": offered["created_at"]}
@@ -45,7 +49,7 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
 
 
 def _image_of(command: OfferCopy) -> Image:
-    """Return the image as the zone remembers it."""
+    """Build the image that an offer describes. Raises Refused unless it has data, all of them in the offering zone."""
     given = command["image"]
     zone = command["zone"]
     known = {"size": None, "md5": None, "sha512": None}
@@ -81,7 +85,10 @@ def _image_of(command: OfferCopy) -> Image:
 
 
 def _check_home(ctx: Context, command: OfferCopy, present_home: str | None) -> None:
-    """Refuse to take the place of a zone that may still send the image itself."""
+    """Refuse to restore an image from an offer while another zone, its home, may still send the image itself.
+
+    The offer is also refused if the registry was never restored.
+    """
     zone = command["zone"]
     home = command["home"]
     if ctx.epoch()["epoch"] == 1:

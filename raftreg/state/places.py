@@ -1,7 +1,7 @@
-"""Places: which data stores of the zones are one pool, bucket, container or directory.
+"""Detects data stores that share their storage. A *place* is one pool, bucket, container or directory.
 
-Names and addresses don't tell that, so each zone reports IDs that it has read from its stores. Two stores are one place
-if they have an ID in common. An empty ID stands for a part of a store that could not be identified.
+Names and addresses don't reveal that, so each zone reports IDs that it has read from its data stores. Two data stores
+are one place if they have an ID in common. An empty ID stands for a part of a store that could not be identified.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftreg.state.schema import Image, Location, NewLocation, Place, Places
 from raftreg.state.tables import SERVERS, View, prefix_end, unpack
 
 LEVEL = 5
-"""The feature level from which zones report their places."""
+"""The feature level from which zones report the IDs of the storage behind their data stores."""
 PLACES = SERVERS + b"p"  # zone: its places by store
 
 _SHARERS_MAX = 256
@@ -32,13 +32,16 @@ def places_of(view: View, zone: str | None) -> Places:
 
 
 def unless_retired(view: View, zone: str) -> Places:
-    """Return the places of a zone that can still be lost."""
+    """Return the storage IDs of each data store of a zone. A retired zone can't be lost again, and has none."""
     return places if (places := places_of(view, zone)) and not is_retired(view, zone) else {}
 
 
 def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int) -> Places:
-    """Return a zone's places after a report, in which None stands for a store that does not answer. Stores that the
-    zone no longer uses stay while there is room: locations may still name them."""
+    """Merge the storage IDs that a zone has reported into its `old` ones, and return the result.
+
+    In `reported`, None stands for a data store that does not respond. Stores that the zone no longer uses are kept up
+    to `stores_max`, since locations may still name them.
+    """
     new: Places = {
         store: {"ids": ids or old.get(store, _UNKNOWN)["ids"], "is_used": True} for store, ids in reported.items()
     }
@@ -48,7 +51,7 @@ def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int)
 
 
 def sharers(view: View, zone: str, places: Iterable[Place]) -> Iterator[str]:
-    """Yield the other zones that have, or had, one of these places."""
+    """Yield the other unretired zones that have, or had, a data store in the same storage as one of `places`."""
     ids = {one for place in places for one in place["ids"] if one}
     texts = [one.encode() for one in ids]
     for key, row in view.scan(PLACES, prefix_end(PLACES)):
@@ -60,7 +63,7 @@ def sharers(view: View, zone: str, places: Iterable[Place]) -> Iterator[str]:
 
 
 def all_sharers(view: View) -> list[str]:
-    """Return zones that share a place with any other. Sharing is a mistake, so they are few."""
+    """Return up to `_SHARERS_MAX` unretired zones that share storage with another zone, which is a rare mistake."""
     sharing = _sharing(tuple(view.scan(PLACES, prefix_end(PLACES))))
     return list(islice((zone for zone in sharing if not is_retired(view, zone)), _SHARERS_MAX))
 
@@ -79,24 +82,29 @@ def _is_one(first: Place, second: Place) -> bool:
 
 
 def _have_one_name(first: _Copy, second: _Copy) -> bool:
-    """Whether both are adopted data, with the key DIGITS.KIND.NAME, and have the same NAME."""
+    """Return whether both locations are imported objects, with the key DIGITS.KIND.NAME, and have the same NAME."""
     one, other = (_ADOPTED.match(at["key"].partition("..")[0], 32) for at in (first, second))
     return one is not None and other is not None and one[1] == other[1]
 
 
 def is_same_object(view: View, first: _Copy, second: _Copy) -> bool:
-    """Whether two locations are known to name one adopted object."""
+    """Return whether two locations are known to refer to the same imported object in the same storage."""
     return _have_one_name(first, second) and _is_one(_place(view, first), _place(view, second))
 
 
 def twin_of(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
-    """Return the location in `present` by which another store, which is still in use, has the very same object."""
+    """Return the location in `present` that refers to the same stored object as `new`, or None.
+
+    Only locations in another data store, which is still in use, are considered.
+    """
     others = (at for at in present if (at["zone"], at["store"]) != (new["zone"], new["store"]))
     return next((at for at in others if is_same_object(view, at, new) and _place(view, at)["is_used"]), None)
 
 
 def without_twins(view: View, new: Iterable[NewLocation], present: list[Location]) -> list[NewLocation]:
-    """Return the new locations whose objects neither those `present` nor earlier ones name."""
+    """Return the `new` locations, except duplicates: objects that another data store in `present` or `new` already
+    has.
+    """
     kept: list[NewLocation] = []
     for at in new:
         kept += [] if twin_of(view, at, (*present, *kept)) else [at]
@@ -104,8 +112,11 @@ def without_twins(view: View, new: Iterable[NewLocation], present: list[Location
 
 
 def separate(view: View, image: Image, home: str | None) -> list[Location]:
-    """Return the active locations that count as copies: in each place those of one zone, `home` before the others.
-    Objects with one name count once also while the place of either is unknown."""
+    """Return the image's active locations that count as independent copies.
+
+    Where zones share storage, only one zone's locations count, preferably those of `home`. Imported objects with the
+    same name also count once while the storage of either is unknown.
+    """
     found: list[Location] = []
     for at in sorted(image["locations"], key=lambda at: at["zone"] != home):
         if at["status"] != "active" or not at["zone"] or is_retired(view, at["zone"]):
@@ -116,7 +127,10 @@ def separate(view: View, image: Image, home: str | None) -> list[Location]:
 
 
 def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
-    """Yield the locations in other zones that are `separate` from those in `home`, whatever they share otherwise."""
+    """Yield the image's copies in other zones that are independent of those in `home`.
+
+    Unlike in `separate`, these copies may share storage with each other.
+    """
     own = [at for at in image["locations"] if at["zone"] == home]
     for at in image["locations"]:
         if at not in own and at in separate(view, image | {"locations": [*own, at]}, home):
@@ -130,6 +144,6 @@ def _may_be_one(view: View, first: Location, second: Location) -> bool:
 
 
 def is_beyond(view: View, image: Image, zone: str | None) -> bool:
-    """Whether the image has data in a place that is none of this zone's."""
+    """Return whether the image has a location that is not known to be in storage which `zone` uses."""
     own = [] if zone is None or is_retired(view, zone) else places_of(view, zone).values()
     return any(not any(one["is_used"] and _is_one(one, _place(view, at)) for one in own) for at in image["locations"])

@@ -1,4 +1,4 @@
-"""Writes that a gateway sends before earlier updates of the same image are answered.
+"""Handles pipelined writes: those that a gateway sends before it has the responses to earlier updates of the image.
 
 Such a write lists the sequence numbers of these updates, its *predecessors*, in `follows`. Apply then decides as the
 gateway would have after their responses: it refuses the write if a predecessor was refused, and otherwise doesn't count
@@ -12,7 +12,10 @@ from raftreg.state.schema import DeleteImage, ImageWritten, Session, UpdateImage
 
 
 def require_applied(ctx: Context, command: UpdateImage | DeleteImage, session: Session | None) -> set[tuple[int, int]]:
-    """Return the image number and the version that each predecessor made. Raises Refused unless all were applied."""
+    """Refuse a pipelined write unless all earlier operations that it lists in `follows` were applied.
+
+    Return the (image number, version) that each of these operations produced.
+    """
     made = set()
     for sequence in command.get("follows", ()):
         if session is None:

@@ -1,4 +1,4 @@
-"""Prefetched copies in apply: a zone registers data that it has fetched unasked, and may drop when it needs the space.
+"""The command that registers a prefetched copy: data that a zone has fetched in advance, and may drop to free space.
 
 A zone has at most one such location of an image. It is no user's change, so it needs no live home zone, costs no quota
 and conflicts with no update. An update or an offer that names its key makes it an ordinary location.
@@ -36,7 +36,10 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
 
 
 def _checked(ctx: Context, image: Image, zone: str, given: NewLocation) -> Location | None:
-    """Return the location to store, or None if the zone has these data as an ordinary one. Raises Refused."""
+    """Validate a prefetched location, and return it as it is stored. Raises Refused.
+
+    Return None if the zone already has the same key as an ordinary location.
+    """
     same_key = next((at for at in image["locations"] if at["key"] == given["key"]), None)
     if given["zone"] != zone or (same_key and same_key["zone"] != zone):
         raise Refused("forbidden", f"a prefetched copy of zone {zone} can name data in that zone only")

@@ -1,4 +1,4 @@
-"""Projects in apply: the number and size of the images that each owns, and its quota.
+"""Usage and quotas of projects: the number and total size of the images that each project owns.
 
 The sums are updated with every change of an image. Each copy counts, unless a rule or a prefetch has added it.
 """
@@ -12,13 +12,14 @@ from raftreg.state.schema import Image, Project, QuotaSet, SetQuota
 from raftreg.state.tables import pack
 
 SUM_MAX = 2**63 - 1
-"""The largest sum of a project that can be stored and represented in JSON."""
+"""The upper limit of a project's image count and bytes: the largest value that can be stored and written as JSON."""
 
 
 def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
-    """Return the changed rows of projects when an image changes from `before` to `after`, for `Context.charge`.
+    """Return the project rows with their usage updated for an image's change from `before` to `after`.
 
-    None means that the image does not exist. Raises Refused with `quota_exceeded` if a sum would rise above its quota.
+    None means that the image does not exist. Pass each row to `Context.charge`. Raises Refused with `quota_exceeded` if
+    the usage would rise above the quota; without `by_quota`, only above SUM_MAX.
     """
     old = _owned(before)
     new = _owned(after)
@@ -38,15 +39,17 @@ def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota
 
 
 def _owned(image: Image | None) -> tuple[str | None, int]:
-    """Return the owner, if there is one, and the bytes of all copies."""
+    """Return the image's owner, if it has one, and the bytes that count towards the owner's quota."""
     if image is None:
         return None, 0
     return image["owner"], charged_copies(image) * image["size"] if image["size"] else 0
 
 
 def charged_copies(image: Image) -> int:
-    """Return how many copies count for the owner's quota. A prefetched copy or a rule's does only if it stands in for
-    the original."""
+    """Return how many of an image's copies count towards its owner's quota.
+
+    A prefetched copy, or one that a replication rule requires, counts only in place of a missing original.
+    """
     active = [location for location in image["locations"] if location["status"] == "active"]
     if len(active) <= 1:
         return len(active)

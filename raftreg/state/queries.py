@@ -68,7 +68,7 @@ def _number_of(view: View, ref: ImageRef) -> int | None:
 
 
 def live_row(view: View, ref: ImageRef) -> bytes | None:
-    """Return the packed row of the image that `get_image` finds, if that is live."""
+    """Return the packed row of the image with this number or UUID, or None if the image is unknown or deleted."""
     number = _number_of(view, ref)
     return None if number is None else view.get(image_key(number))
 
@@ -100,7 +100,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
 
 
 def awaited(view: View, tombstone: Tombstone) -> list[str]:
-    """Return the holders that can still confirm: those that are registered and not retired."""
+    """Return the registered, unretired zones that have yet to confirm that they removed a deleted image's data."""
     return [name for name in tombstone["holders"] if (row := view.get(zone_key(name))) and "retired" not in unpack(row)]
 
 
@@ -249,15 +249,21 @@ def get_session(view: View, session: str) -> Session | None:
 
 
 def is_passed(view: View, session: str, sequence: int) -> bool:
-    """Return whether a live session has gone so far beyond an operation that only a delayed copy of a request can bring
-    it. Apply would take it for the operation of another store, and end the session."""
+    """Return whether a live session has already applied the operation with this sequence number.
+
+    The API uses this to recognise a delayed duplicate of a request. Apply could mistake the duplicate for an operation
+    from another gateway database, and fence the session.
+    """
     found = get_session(view, session)
     return found is not None and found["fenced"] is None and sequence <= found["last_sequence"]
 
 
 def lacks_writes(view: View, gateway: str, session: str, epoch: tuple[int, int], acked: int) -> bool:
-    """Return whether the state lacks acknowledged operations of a session, although `epoch` (its number and when it
-    began) in which the gateway was acknowledged is the present one. A gateway's own mistakes can't cause that."""
+    """Return whether the registry has lost operations of a session that it acknowledged in the current epoch.
+
+    `acked` is the gateway's last acknowledged sequence number, and `epoch` the number and start time of the epoch of
+    that acknowledgement. A gateway's own mistakes can't cause such a loss.
+    """
     newest = next(view.scan(EPOCHS, prefix_end(EPOCHS), reverse=True), None)
     row = {"epoch": 1, "time": 0} if newest is None else unpack(newest[1])
     if not acked or epoch != (row["epoch"], row["time"]):

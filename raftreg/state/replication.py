@@ -1,4 +1,4 @@
-"""Replication in apply: what the rules want of an image, and which images lack it.
+"""Evaluates the replication rules: which zones must have a copy of an image, and which images lack a copy.
 
 Each write of an image puts the result into its field `replication`. So gateways need no rules: a zone copies the images
 that name it. The same write updates each rule's sums and its index of images without their copies, so no report reads
@@ -44,16 +44,16 @@ from raftreg.state.tables import (
 )
 
 RULES = REPLICATION + b"r"
-"""One row with all rules by name."""
+"""The key of the single row that holds all replication rules by name."""
 PASS = REPLICATION + b"p"
-"""While changed rules are applied to existing images: the number of the next one."""
+"""The key of the row that holds the next image number while changed rules are being applied to existing images."""
 _SUMS = REPLICATION + b"s"  # rule: images, their bytes, missing images, their bytes; as strings, which can't overflow
 _OF_VOLUMES = REPLICATION + b"v"  # rule: the same sums of the images whose data are in volumes
 _MISSING = REPLICATION + b"m"  # rule, 0, since when, number: nothing
 
-# Of all rules together. It bounds what they add to an image.
+# The most replicas of one image, for all rules together. It bounds what the rules add to the image's size.
 _REPLICAS_MAX = 32
-# Zones that are read to find those for an image.
+# The most zones that are read to choose the target zones of an image.
 _RING_MAX = 256
 _PAGE_BYTES_MAX = 1 << 20
 _WITH_DATA = ("active", "deactivated")
@@ -66,7 +66,10 @@ def rules_of(view: View) -> dict[str, Rule]:
 
 @lru_cache(maxsize=1)
 def _decoded(row: bytes | None) -> dict[str, Rule]:
-    """Rules that leave no choice come first, so that the others can count their copies."""
+    """Decode the row of replication rules, in the order of evaluation.
+
+    Rules with fixed zones come first, so that rules with a number of `copies` can count the copies of the former.
+    """
     return {} if row is None else dict(sorted(unpack(row).items(), key=lambda item: ("copies" in item[1], item[0])))
 
 
@@ -74,7 +77,9 @@ def _decoded(row: bytes | None) -> dict[str, Rule]:
 
 
 def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted | None = None) -> None:
-    """Set or remove `replication` of an image that is about to be stored in place of `before`."""
+    """Apply the replication rules to an image that is about to replace `before`: set or remove its field
+    `replication`.
+    """
     old = None if before is None else before.get("replication")
     if old is None and undeleted is not None and image["home_zone"] is not None:
         own = {image["home_zone"]: Replica(keep_s=undeleted["keep_s"])}
@@ -86,9 +91,9 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     origin = image["home_zone"] if before is None or old is None else old.get("origin", before["home_zone"])
     new: Replication = {"rules": {}, "zones": {}}
     has_servers = ctx.head.level >= backups.LEVEL
-    if has_servers and before is not None and "without_data" in before:  # it comes from where its data turn up
+    if has_servers and before is not None and "without_data" in before:  # its origin is the zone that brings its data
         origin = image["home_zone"]
-    # The data may have been in a cut-off zone for long.
+    # The data may have been in a partitioned zone for a long time.
     is_new = has_servers and "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
     stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
@@ -98,7 +103,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
                 stores.setdefault(zone, []).append(rule.get("store"))
             since = image["created_at"] if is_new and not undeleted else old and old["rules"].get(name)
             new["rules"][name] = None if is_complete else since or ctx.time_us
-    # A copy outlives its rule, with its delay, and still costs no quota.
+    # A copy outlives its rule. It keeps its retention period, and still costs no quota.
     for zone, replica in () if old is None else old["zones"].items():
         if any(at["zone"] == zone for at in image["locations"]):
             _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
@@ -112,14 +117,18 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
 
 
 def _add_details(image: Image, planned: Replication, stores: dict[str, list[str | None]]) -> None:
-    """`stores` are those that the rules name for each zone."""
+    """Complete an image's replication plan with alternative data stores and the flag `of_volumes`.
+
+    A server's backup is also listed in the zones that hold its replicas. `stores` has the data stores that the rules
+    name for each zone.
+    """
     for zone, replica in planned["zones"].items():
         others = [one for one in dict.fromkeys(stores.get(zone, ())) if one != replica.get("store")]
         if others:
             replica["or_stores"] = others
     if recovery_points.is_of_volumes(image):
         planned["of_volumes"] = True
-    # Users must find their backups when the zone that lists them has burnt, and the registry may have too.
+    # Users must find their backups when the zone that lists them is lost, and perhaps the registry too.
     if "listed_in" in image and recovery_points.server_of(image):
         there = (zone for zone in recovery_points.holders(image) if zone in planned["zones"])
         image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *there)))
@@ -144,14 +153,15 @@ def covers(rule: Rule, image: Image, origin: str | None) -> bool:
 def _place(
     ctx: Context, rule: Rule, image: Image, replicas: dict[str, Replica], origin: str | None
 ) -> tuple[list[str], bool]:
-    """Add the zones that the rule wants to `replicas`; return them, and whether the image is in all of them.
+    """Choose the zones in which a rule wants the image, and add those that need a replica to `replicas`.
 
-    An image that has got its home in the zone of its copy needs a second one: at its `origin`, if that still exists.
+    Return the zones, and whether the rule is satisfied. An image whose home has moved to the zone of its copy needs a
+    second copy: at its `origin`, if that zone still exists.
     """
     view = ctx.view
     home = image["home_zone"]
     counted = places.separate(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
-    holders: dict[str, bool] = {}  # whether the zone can read its copy, and that is in a place of its own
+    holders: dict[str, bool] = {}  # by zone: whether its copy is readable, and in independent storage
     for at in image["locations"]:
         if at["zone"] is not None and at["status"] != "deleted" and not is_retired(view, at["zone"]):
             holders[at["zone"]] = holders.get(at["zone"]) or (at["status"] == "active" and at in counted)
@@ -173,10 +183,10 @@ def _place(
 
 
 def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], planned: list[str]) -> Iterator[str]:
-    """Yield the zones in which the rule would have the image, the best first.
+    """Yield the zones that can hold the image for this rule, in order of preference.
 
-    All backups of a server get the same ones, so that they share their chunks. That is why a zone that is only away
-    is not replaced.
+    All backups of a server get the same zones, so that they share their chunks. That is why a zone that is only
+    unreachable is not replaced.
     """
     home = image["home_zone"]
     named = [found for zone in rule.get("to_zones", ()) if (found := heir(view, zone)) == zone or found != home]
@@ -201,14 +211,17 @@ def _once(zones: Iterable[str]) -> Iterator[str]:
 
 
 def heir(view: View, name: str) -> str:
-    """Return the zone, or the new home of a retired one. That was not retired then, so there is no cycle."""
+    """Return `name`, or if that zone is retired, the unretired zone that has taken over its images.
+
+    A new home was not retired when it was chosen, so the chain of new homes has no cycle.
+    """
     while (zone := get_zone(view, name)) is not None and "retired" in zone:
         name = zone["retired"]["new_home"]
     return name
 
 
 def _ring(view: View, after: str) -> Iterator[str]:
-    """Yield the zones that serve data to others, in the order of names, beginning after this one."""
+    """Yield the zones that serve data to other zones, by name, starting after the zone `after` and wrapping around."""
     start = zone_key(after) + b"\x00"
     for _, row in islice(chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)), _RING_MAX):
         zone: Zone = unpack(row)
@@ -222,7 +235,9 @@ def begin_pass(ctx: Context) -> None:
 
 
 def zone_changed(ctx: Context, zone: Zone) -> None:
-    """Begin a pass if the zone has ended, or if there were too few zones without it."""
+    """Have the rules applied to all images again if `zone` is retired, or if a rule may have had too few zones so
+    far.
+    """
     rules = rules_of(ctx.view).values()
     most = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
     if rules and ("retired" in zone or 0 < len(list(islice(_ring(ctx.view, ""), most + 1))) <= most):
@@ -230,7 +245,10 @@ def zone_changed(ctx: Context, zone: Zone) -> None:
 
 
 def adds_replica(command: UpdateImage, image: Image) -> bool:
-    """Whether a zone only registers the copy that it is meant to have, perhaps in place of a lost one."""
+    """Return whether an update only registers the replica that a rule assigns to the sender's zone.
+
+    The update may also remove that zone's earlier copies, such as a lost one.
+    """
     zone = (command.get("actor") or {}).get("zone")
     own = {at["key"] for at in image["locations"] if at["zone"] == zone}
     return (
@@ -246,7 +264,7 @@ def adds_replica(command: UpdateImage, image: Image) -> bool:
 
 
 def count(ctx: Context, before: Image | None, after: Image | None) -> None:
-    """Update sums and index: `after` was stored in place of `before`."""
+    """Update each rule's totals and its index of under-replicated images, when `after` has replaced `before`."""
     old = _shares(before)
     new = _shares(after)
     if old == new:
@@ -266,7 +284,7 @@ def count(ctx: Context, before: Image | None, after: Image | None) -> None:
 
 
 def _shares(image: Image | None) -> dict[bytes, list[int]]:
-    """Return what the image adds to the rows of sums and index, by key."""
+    """Return the image's contribution to the rules' totals and to the index of under-replicated images, by row key."""
     if image is None or "replication" not in image:
         return {}
     shares = {}
@@ -294,7 +312,7 @@ def _sums(view: View, key: bytes) -> list[int]:
 
 
 def check_rows(view: View, images: list[Image]) -> None:
-    """Raise AssertionError unless sums and index are those of these images."""
+    """Assert that the rules' totals and the index of under-replicated images match `images`."""
     wanted: dict[bytes, list[int]] = {}
     for image in images:
         for key, share in _shares(image).items():
@@ -308,7 +326,7 @@ def check_rows(view: View, images: list[Image]) -> None:
 
 
 def report(view: View, now_us: int) -> RulesReport:
-    """Return all rules with their sums. It reads two rows for each."""
+    """Return all replication rules with their totals of covered and under-replicated images. It reads no images."""
     rules: dict[str, RuleReport] = {}
     for name, rule in sorted(rules_of(view).items()):
         images, size, missing, missing_size = (min(n, NUMBER_MAX) for n in _sums(view, _SUMS + name.encode()))
@@ -326,7 +344,10 @@ def report(view: View, now_us: int) -> RulesReport:
 
 
 def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[list[Image], bytes | None]:
-    """Return images without the copies of a rule, those that have waited longest first, and the next `after`."""
+    """Return a page of the images that lack a copy for rule `name`, and the next `after`, or None at the end.
+
+    The images that have waited longest come first.
+    """
     images: list[Image] = []
     size = 0
     last = after

@@ -1,4 +1,4 @@
-"""Retiring a zone: it ends for good, and another zone becomes the home of its images.
+"""Retires a zone: removes it permanently, and makes another zone the home of its images.
 
 The first `retire_zone` marks the zone, removes its endpoints and fences its sessions. From then on no command can name
 the zone as a home or as the place of a copy. Each further one reads a bounded part of all images, by number, and takes
@@ -25,7 +25,9 @@ from raftreg.state.zones import gateway_row, save_zone
 
 
 def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
-    """Take the next step of a retirement. After the last one it changes nothing."""
+    """Take the next bounded step of a zone's retirement. Once the retirement is complete, the command changes
+    nothing.
+    """
     zone = check(ctx.view, command["zone"], command["new_home"])
     if "retired" not in zone:
         _begin(ctx, command, zone)
@@ -35,7 +37,7 @@ def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
 
 
 def check(view: View, name: str, new_home: str) -> Zone:
-    """Return the zone. Raises Refused unless its images can go to `new_home`, or have gone there."""
+    """Return the zone `name`. Raises Refused unless it can be retired in favour of `new_home`, or already has been."""
     zone = get_zone(view, name)
     if zone is None:
         raise Refused("zone_not_found", f"zone {name} is not registered; `raftreg zone list` has all zones", zone=name)
@@ -99,7 +101,9 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
 
 
 def part_of_images(view: View, number: int) -> tuple[list[bytes], int | None]:
-    """Return the packed images of one step, from `number` on, and the number of the next image, or None at the end."""
+    """Return a bounded batch of packed images from `number` on, and the number of the next image, or None at the
+    end.
+    """
     rows: list[bytes] = []
     size = 0
     for key, packed in view.scan(image_key(number), prefix_end(IMAGES)):
@@ -111,7 +115,9 @@ def part_of_images(view: View, number: int) -> tuple[list[bytes], int | None]:
 
 
 def _without(view: View, before: Image, zone: str, new_home: str) -> tuple[Image, list[str]]:
-    """Return a copy of the image that does not depend on the zone, and the names of the attributes that differ."""
+    """Return a copy of the image without `zone` as its home or in its locations, and the names of changed
+    attributes.
+    """
     image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
     changed = []
     if image["home_zone"] == zone:
@@ -126,7 +132,10 @@ def _without(view: View, before: Image, zone: str, new_home: str) -> tuple[Image
 
 
 def _lacks_data(view: View, image: Image) -> bool:
-    """Whether the image had data, and no copy can be read any more. A zone that is only away may come back."""
+    """Return whether an image that had data has no active copy left outside retired zones.
+
+    A copy in an unreachable zone still counts, since that zone may recover.
+    """
     zones = (location["zone"] for location in image["locations"] if location["status"] == "active")
     return image["status"] in ("active", "deactivated") and all(
         zone is not None and is_retired(view, zone) for zone in zones
@@ -134,9 +143,10 @@ def _lacks_data(view: View, image: Image) -> bool:
 
 
 def report(view: View, name: str, new_home: str, number: int) -> RetirementReport:
-    """Return what one step from image `number` on would do. `lost` also has the images of steps that were taken.
+    """Do a dry run of one step of a zone's retirement, from image `number` on, and return its effects.
 
-    It changes nothing. Raises Refused as `check` does.
+    `lost` also includes images that lost their data in steps which were already applied. Raises Refused as `check`
+    does.
     """
     zone = check(view, name, new_home)
     rows, following = part_of_images(view, number)

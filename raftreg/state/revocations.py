@@ -1,4 +1,4 @@
-"""Revoked certificates in apply. One row has all revocations, since every process needs all of them.
+"""The command that revokes certificates. One row has all revocations, since every process needs all of them.
 
 The API has checked the authority's signature, and so does each process that acts on one (`raftreg.credentials`).
 Apply can't, so it doesn't compare times either: a stolen voter could forge a late one to prevent its own revocation.
@@ -44,7 +44,10 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
 
 
 def _shut_out(ctx: Context, command: RevokeCertificates) -> bool:
-    """Return whether the gateway had a live session. The mark in its zone lasts until it registers again."""
+    """Remove a revoked gateway's endpoint and fence its session. Return whether it had a live session.
+
+    The gateway stays marked as revoked in its zone's row until it registers again.
+    """
     gateway = gateway_row(ctx, command["name"])
     if gateway is None:
         return False

@@ -1,4 +1,6 @@
-"""What a replication rule may say. As in `raftreg.state.commands`, limits and wording are part of the stored format."""
+"""Validation of replication rules. As in `raftreg.state.commands`, limits and messages are part of the stored
+format.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +51,7 @@ FIELDS: dict[str, Check] = {
 
 
 def check_rule(value: Any, name: str) -> None:
-    """Raises Invalid."""
+    """Raise Invalid unless the value is a valid replication rule."""
     check_fields(value, name, FIELDS, ())
     targets = value.get("to_zones")
     if targets is None and "copies" not in value:

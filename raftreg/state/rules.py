@@ -1,5 +1,8 @@
-"""The commands for replication rules. A changed rule holds at once for images that are written. A *pass* brings it to
-all others, in bounded steps that the leader proposes; its position is in the state, so the next leader continues."""
+"""The commands that set replication rules and apply them to existing images.
+
+A changed rule applies at once to images that are written. A *pass* applies it to all other images, in bounded steps
+that the leader proposes. The position of the pass is in the state, so the next leader continues it.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,10 @@ def set_rule(ctx: Context, command: SetRule) -> RuleSet:
 
 
 def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
-    """Take the next step of the pass. Without one it changes nothing."""
+    """Apply the replication rules to the next batch of images, if a pass over all images is running.
+
+    The command also takes one step of any pending re-evaluation of servers.
+    """
     number = ctx.row(PASS)
     began_at = ctx.head.revision
     rows, following = ([], None) if number is None else part_of_images(ctx.view, number)

@@ -1,9 +1,9 @@
-"""A scrub: reads all rows of a state again to find damage.
+"""The scrub, which reads all rows of a state to find corruption.
 
-Apply updates the digest without reading all rows, so it does not notice damage on the disk. A scrub sums the hashes of
-all canonical rows in bounded steps, without one long read transaction. Apply updates the sum when it changes a row that
-was read already (`tables.RowWatch`). At the end the sum equals the digest in the head, or a row is damaged. The scrub
-also compares canonical rows with the rows derived from them, in both directions.
+Apply updates the digest without reading all rows, so it does not notice corruption on the disk. A scrub sums the hashes
+of all canonical rows in bounded steps, without one long read transaction. Apply updates the sum when it changes a row
+that was read already (`tables.RowWatch`). At the end the sum equals the digest in the head, or a row is corrupt. The
+scrub also compares canonical rows with the rows derived from them, in both directions.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from raftreg.state.tables import (
 )
 
 FINDINGS_MAX = 20
-"""Later findings are dropped: a disk that loses whole pages damages very many rows."""
+"""The most findings that a scrub reports. A disk that loses whole pages corrupts very many rows."""
 
 _Check = Callable[[View, bytes, bytes], str | None]
 _END = b"\xff"
@@ -52,10 +52,11 @@ _PLAN_BY_CODE = {index.code: IndexPlan.of([index]) for index in INDEXES}
 
 
 class Pass:
-    """One scrub, from the first row to the last. All views on which entries are applied meanwhile need its `watch`.
+    """One scrub of the state, from the first row to the last.
 
-    `findings` are sentences, each of which means certain damage. When a snapshot replaces the state, start a new pass.
-    Without `data_keys`, that index is not checked; nor is it in a state that doesn't have it yet.
+    Every view on which entries are applied meanwhile must have this scrub's `watch`. `findings` are messages, each of
+    which proves corruption. When a snapshot replaces the state, start a new pass. The index of data keys is checked
+    only with `data_keys`, and only if the state already has it.
     """
 
     def __init__(self, *, data_keys: bool = True) -> None:
@@ -65,7 +66,9 @@ class Pass:
         self.findings: list[str] = []
 
     def step(self, view: View, rows_max: int, bytes_max: int) -> bool:
-        """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
+        """Check the next rows, at least one, until `rows_max` or `bytes_max` is reached. Return whether the scrub is
+        done.
+        """
         watch = self.watch
         size = 0
         rows_end = self.rows + rows_max
@@ -94,7 +97,7 @@ class Pass:
         try:
             problem = check(view, key, value)
         except Exception as error:
-            # Decoding damaged bytes can raise anything.
+            # Decoding corrupt bytes can raise anything.
             problem = f"it cannot be read: {error!r}"
         if problem is not None:
             self._found(f"row {_name(key)}: {problem}")
@@ -105,7 +108,9 @@ class Pass:
 
 
 def checked_rows(view: View, pieces: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield all rows of a view unchanged. Raises DamagedRecord at the end if they don't match the digest."""
+    """Pass through `pieces`, which hold all rows of a view, and raise DamagedRecord at the end if the digest
+    differs.
+    """
     total = 0
     for piece in pieces:
         # Most lists belong to one table that the digest does not cover.

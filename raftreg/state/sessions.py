@@ -1,11 +1,11 @@
-"""Gateway sessions in apply: they apply each operation of a gateway once and in order, and fence outdated gateways.
+"""Gateway sessions, which apply each operation of a gateway once and in order, and fence outdated gateways.
 
 A session has the sequence number of its last operation, a running hash over all operations, and the results of the
 last `SESSION_WINDOW` operations. An operation is applied only if it has the next sequence number and the right hash. An
 older one gets its stored result. Any contradiction means that the gateway's disk was rolled back or cloned: its session
 is fenced.
 
-An operation is `ahead` if it was sent before earlier batches were answered. It widens the window, up to
+An operation is `ahead` if it was sent before the responses to earlier batches arrived. It widens the window, up to
 `SESSION_WINDOW_AHEAD`, until the next ordinary operation. It never fences: the gateway may since have taken back a
 write before it, and given its sequence number to another.
 
@@ -86,7 +86,10 @@ def open_session(ctx: Context, command: OpenSession) -> SessionOpened:
 
 
 def _is_from_older_epoch(ctx: Context, command: OpenSession) -> bool:
-    """Whether the gateway's last acknowledgement is from an older epoch. Without one, its epoch is 0."""
+    """Return whether the gateway's last acknowledgement is from an older epoch. Refuse an epoch that is unknown here.
+
+    A gateway without any acknowledgement sends epoch 0, which does not count as older.
+    """
     acked = command.get("epoch", 0)
     began = command.get("epoch_began", 0)
     epoch = ctx.epoch()["epoch"]
@@ -117,7 +120,10 @@ def _known(ctx: Context, command: OpenSession) -> Session | None:
 
 
 def _begin(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | None:
-    """Return the new session, or None if it had operations that are unknown here and not lost with an older epoch.
+    """Create a session, fence the gateway's previous session, and return the new one.
+
+    Return None if the gateway claims acknowledged operations that are unknown here and were not lost with an older
+    epoch.
 
     A session that was lost with an older epoch takes over the ID blocks of the session before it: its gateway has used
     their numbers.
@@ -215,11 +221,12 @@ def _record_lacking(ctx: Context, command: OpenSession, session: Session) -> Non
 
 
 def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epoch: bool) -> bool:
-    """Whether the gateway lacks operations that were applied, or has acknowledgements of some that were not.
+    """Return whether the gateway's state contradicts its session, so that the session must be fenced.
 
-    Acknowledgements from an older epoch are no contradiction. From feature level 2 on, neither is a gateway that lacks
-    operations: the request may be a late copy. The answer tells a gateway whose store was rolled back, and its next
-    session ends this one.
+    It does if the hashes differ, or if the gateway has acknowledgements for operations that were not applied, unless
+    they are from an older epoch. A gateway that lacks applied operations contradicts only below feature level 2, since
+    its request may be a delayed duplicate. If its database was really rolled back, the gateway learns that from the
+    response, and its next session ends this one.
     """
     acked = command["acked_sequence"]
     last = session["last_sequence"]
@@ -242,7 +249,7 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
 
 
 def fence(ctx: Context, command: Command, session: Session, reason: Fenced) -> None:
-    """Refuse all further operations of a session, seal its blocks and delete its window."""
+    """Fence a session: refuse all its further operations, seal its ID blocks and delete its stored results."""
     kept = window(session)
     session["fenced"] = reason
     session.pop("oldest", None)
@@ -313,6 +320,7 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
 
 
 def _diverged(ctx: Context, command: SessionOperation, session: Session) -> Refused:
+    """Fence a session that an operation contradicts, unless the operation was sent `ahead`. Return the refusal."""
     if command.get("ahead"):
         return Refused(
             "sequence_gap",
@@ -367,7 +375,7 @@ def _perform(ctx: Context, command: SessionOperation, session: Session) -> Resul
 
 
 def _is_too_deep(value: Any) -> bool:
-    """Whether another peer's msgpack may have given up on this value."""
+    """Return whether a decoded payload is nested so deeply that another peer's msgpack may have failed to decode it."""
     level = [value]
     for _ in range(PAYLOAD_DEPTH_MAX):
         level = [
@@ -380,7 +388,7 @@ def _is_too_deep(value: Any) -> bool:
 
 
 def _set_origin(actor: Actor, name: Literal["zone", "gateway"], value: str) -> None:
-    """The actor's zone and gateway are those of the session, whether the command names them or not."""
+    """Set the actor's zone or gateway to the session's `value`. Refuse a command that names a different one."""
     if actor.get(name) not in (None, value):
         raise Refused("invalid", f"the actor's {name} is {actor[name]}, the session's is {value}")
     actor[name] = value

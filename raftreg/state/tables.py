@@ -96,7 +96,10 @@ ARCHIVED_NUMBERS = b"N"
 ARCHIVED_UUIDS = b"W"
 
 DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWY")
-"""Prefixes of canonical rows. The others are derived from them. The digest also covers the head's counters."""
+"""The key prefixes of the canonical rows, which the state's digest covers together with the head's counters.
+
+The rows of all other tables are derived from the canonical ones.
+"""
 
 DIGEST_MODULUS = 1 << 128
 
@@ -107,11 +110,13 @@ def u64(number: int) -> bytes:
 
 
 pack: Callable[[Any], bytes] = msgspec.msgpack.encode
-"""The same bytes as `msgpack.packb` for everything that a valid command or a row holds, in a third of the time."""
+"""The msgpack encoder. For valid commands and rows it returns the bytes of `msgpack.packb`, in a third of the time."""
 
 
 unpack_row: Callable[[bytes], Any] = msgspec.msgpack.Decoder().decode
-"""Quicker than `unpack`, but only for what apply has written: the two differ in what they refuse."""
+"""A faster msgpack decoder than `unpack`. Use it only for rows that apply has written: the two reject different
+input.
+"""
 
 
 def unpack(data: bytes) -> Any:
@@ -153,7 +158,9 @@ def uuid_key(uuid: str) -> bytes:
 
 
 def import_key(zone: str, uuid: str = "") -> bytes:
-    """Without a UUID, the prefix of the zone's rows."""
+    """Return the row key of a zone's unfinished import of an image; without `uuid`, the prefix of all the zone's
+    imports.
+    """
     return IMPORTS + zone.encode() + b"\x00" + uuid_bytes(uuid)
 
 
@@ -232,19 +239,22 @@ COUNTERS = (
 
 
 class DamagedHead(Exception):
-    """The head is damaged. The peer must stop, since it holds the digest and the counters."""
+    """The state's head row is corrupt. The peer must stop, since that row holds the digest and the counters."""
 
 
 class Rules(enum.Enum):
-    """Whose rules a state follows (`raftreg.state.first_release`). The value is the length of the digest in the head:
-    earlier releases accept leading zeros there, but no further field or row. UNKNOWN is applied as LATER."""
+    """Whether a state is applied as by the first release or by later ones (`raftreg.state.first_release`).
+
+    The value is stored as the length of the digest in the head row: earlier releases accept leading zeros there, but no
+    further field or row. UNKNOWN is applied as LATER.
+    """
 
     UNKNOWN = 16
     FIRST = 17
     LATER = 18
 
 
-_FIRST = Rules.FIRST  # each command asks several times, and an enum is slow to find its members
+_FIRST = Rules.FIRST  # each command needs it several times, and looking up an enum's member is slow
 
 
 class Head:
@@ -282,7 +292,9 @@ class Head:
         self.restore(counters)
 
     def counters(self) -> list[int]:
-        """The part of the head that the digest covers. The applied index depends on how commands are batched."""
+        """Return the head's fields that the digest covers. The applied index is left out, since it depends on
+        batching.
+        """
         return [
             self.level,
             self.raising,
@@ -327,12 +339,14 @@ class Head:
 
     @property
     def is_first_release(self) -> bool:
-        """Whether entries are applied as release 32406e3 does."""
+        """Whether entries are applied by the rules of the first release, 32406e3."""
         return self.rules is _FIRST
 
     @property
     def keeps_data_keys(self) -> bool:
-        """Whether apply writes the index DATA_KEYS. It is complete unless `is_first_release`."""
+        """Whether apply maintains the index of data keys, DATA_KEYS. That index is complete unless
+        `is_first_release`.
+        """
         return self.rules is not _FIRST or bool(self.raising)
 
 
@@ -341,18 +355,20 @@ _EMPTY = [1, 0, 0, 1, 0, 1, *(0 for _ in COUNTERS[6:])]
 
 
 def read_head(view: View) -> Head:
-    """Return the head. That of an empty state has image number 1 as the next, and a feed that starts at revision 1."""
+    """Return the state's head row with its counters. In an empty state, image numbers and the changefeed start at 1."""
     row = view.get(HEAD)
     return Head(0, 0, _EMPTY) if row is None else decode_head(row)
 
 
 def read_shared_head(view: View) -> Head:
-    """Return the head for a reader, which must not change it. Most reads find the same one as the read before."""
+    """Return the state's head row from a cache, since it seldom changes between reads. The caller must not modify
+    it.
+    """
     return _shared_head(view.get(HEAD))
 
 
 def read_revision(view: View) -> int:
-    """Return the head's revision."""
+    """Return the registry-wide revision."""
     return _shared_head(view.get(HEAD)).revision
 
 
@@ -389,7 +405,8 @@ def write_head(view: View, head: Head) -> None:
 # -- digest -------------------------------------------------------------------------------------------------------
 
 DIGEST_VERSION = 1
-# By the length of the key. No key is empty, so a length of 0 announces one of two bytes.
+# The prefix that is hashed with a row, by the length of its key. No key is empty, so a length byte of 0 means that a
+# two-byte length follows.
 _DIGEST_PREFIXES = tuple(
     bytes((DIGEST_VERSION, length) if length < 256 else (DIGEST_VERSION, 0, *divmod(length, 256)))
     for length in range(KEY_BYTES_MAX + 1)
@@ -427,9 +444,10 @@ def number_sort_value(number: int | None) -> bytes:
 
 
 def scope_value(value: str) -> bytes:
-    """Encode the scope's value in an index key. UTF-8 never starts with 0xff, so hashed and plain values differ.
+    """Encode the value by which an index groups images, such as an owner or a tag, for use in a key.
 
-    No encoded value is a prefix of another. So one with U+0000 is hashed too.
+    Long values are hashed, with the prefix 0xff, with which UTF-8 never starts. No encoded value may be a prefix of
+    another, so a value with U+0000 is hashed too.
     """
     encoded = value.encode()
     is_plain = len(encoded) <= SCOPE_BYTES_MAX and "\x00" not in value
@@ -459,7 +477,7 @@ def _data_zones(image: Image) -> list[str]:
 
 
 def member_scope(project: str, status: str) -> str:
-    """Return the value of scope `member_status`."""
+    """Return the value under which the index `member_status` lists a project's membership with this status."""
     return f"{status} {project}"
 
 
@@ -469,7 +487,7 @@ def _members(image: Image) -> list[str]:
 
 
 def zones_of(image: Mapping[str, Any]) -> list[str]:
-    """Return the home zone of an image, and the zones of its locations. It may also be an `Audience`."""
+    """Return the home zone of an image and the zones of its locations. `image` may also be an `Audience`."""
     if "locations" not in image:
         zones: list[str] = image.get("zones", [])
         return zones
@@ -477,7 +495,9 @@ def zones_of(image: Mapping[str, Any]) -> list[str]:
 
 
 def audience(image: Image, level: int = 1) -> Audience:
-    """Return what decides which tenants and zones see the image, as a change record of this feature level has it."""
+    """Return the fields that decide which tenants and zones see the image, in their form for change records at
+    `level`.
+    """
     found: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
     if "replication" in image:
         found["replication"] = {"zones": sorted(image["replication"]["zones"])}
@@ -496,11 +516,11 @@ MANY_VALUED: dict[str, Callable[[Image], list[str]]] = {
     "listed_in": lambda image: image.get("listed_in", []),
     "member_status": lambda image: [member_scope(name, image["members"][name]["status"]) for name in _members(image)],
 }
-"""Scopes for which an image can have several values."""
+"""The index scopes in which an image can have several values, each with the function that returns these values."""
 
 
 def scope_values(image: Image, scope: str) -> list[Any]:
-    """Return the image's values for a scope."""
+    """Return the image's values for an attribute or an index scope, such as its tags for `tag`."""
     if scope in MANY_VALUED:
         return MANY_VALUED[scope](image)
     fields: Mapping[str, Any] = image
@@ -555,7 +575,7 @@ _Prefixes = tuple[tuple[bytes, int], ...]
 
 @dataclass(frozen=True, slots=True)
 class IndexPlan:
-    """Some indexes, grouped by scope: this makes `index_keys` fast."""
+    """A set of listing indexes, grouped by scope so that `index_keys` can compute an image's keys quickly."""
 
     by_value: tuple[tuple[str | None, _Prefixes], ...]
     by_values: tuple[tuple[Callable[[Image], list[str]], _Prefixes], ...]
@@ -576,7 +596,7 @@ _OTHER_SORTS = tuple((name, encode) for name, encode in SORTS.items() if name !=
 
 
 def sort_end(row: Image | Tombstone, sort: str) -> bytes:
-    """Return the position of an image in an order: the part of an index key after its scope."""
+    """Return the bytes that give an image's position in a listing sorted by `sort`: the index key after its scope."""
     end = u64(row["created_at"]) + u64(row["number"])
     fields: Mapping[str, Any] = row
     return end if sort == "created_at" else SORTS[sort](fields[sort]) + end
@@ -616,7 +636,9 @@ _MADE_OF = {
 
 @functools.lru_cache(maxsize=256)
 def plan_of_changed(changed: frozenset[str], members: bool) -> IndexPlan:
-    """Return the indexes that may change for an image when these attributes change, and its members if `members`."""
+    """Return the indexes in which an image's keys may differ after a change of these attributes, or of its
+    `members`.
+    """
 
     def moves(index: Index) -> bool:
         scope = index.scope or index.sort

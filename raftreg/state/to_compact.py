@@ -3,7 +3,7 @@
 The first converts the images by number. Meanwhile apply keeps the plain indexes complete, and readers use them. The
 second deletes those indexes. A position is the key of the next image, or `L` in the second pass, and then the number
 of plain index rows to delete. That is computed from the images, not counted: the digest doesn't cover indexes, so a
-peer's damaged one must not decide in which entry the level comes into force.
+peer's corrupt index must not decide in which entry the level comes into force.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ _STEP_BYTES_MAX = 512 * 1024
 
 
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    """Take one step; see `levels.Migration`. A small state needs only one."""
+    """Take one step of the migration to compact rows. Return the next position, or None at the end.
+
+    A small state needs only one step. See `levels.Migration`.
+    """
     start = position[:-8] or IMAGES
     index_rows = int.from_bytes(position[-8:])
     if start != LISTING:
@@ -40,7 +43,10 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 
 def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
-    """Convert some images. Returns the key of the next one or LISTING, and how many plain index rows they have."""
+    """Convert the next batch of images to compact rows.
+
+    Return the key of the next image, or LISTING after the last one, and an estimate of the batch's plain index rows.
+    """
     plain = []
     following = LISTING
     index_rows = 0
@@ -56,7 +62,7 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
         size = size + len(row) + len(acts)
         if not is_compact(row):
             plain.append((key, image, acts))
-    # LMDB frees no page for rows that shrink in place. Histories come last, into the room that page splits leave.
+    # LMDB frees no page for rows that shrink in place. Histories come last, and fill the space that page splits leave.
     for key, _, _ in plain:
         ctx.delete(key)
     for key, image, _ in plain:

@@ -66,7 +66,7 @@ def digest(view: View) -> str:
 
 
 def recompute_digest(view: View) -> str:
-    """Compute the digest from all rows. It differs from `digest` if rows are damaged."""
+    """Compute the state's digest from all rows. It differs from `digest` if rows are corrupt."""
     total = sum(row_hash(key, value) for key, value in view.scan(b"\x00", b"\xff") if key[0] in DIGESTED)
     return _hex(total, read_head(view))
 
@@ -78,7 +78,7 @@ def _hex(rows_digest: int, head: Head) -> str:
 def validate_state(view: View, *, data_keys: bool = True) -> None:
     """Check all invariants between rows, indexes, counters and digest. Raises AssertionError with the violation.
 
-    Without `data_keys`, that index is not checked.
+    The index of data keys is checked only with `data_keys`.
     """
     head = read_head(view)
     images, tombstones = _check_images(view, data_keys and not head.is_first_release)

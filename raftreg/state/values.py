@@ -1,4 +1,4 @@
-"""Checks of single values, from which `raftreg.state.commands` makes the rules for commands."""
+"""Validators of single values, from which `raftreg.state.commands` builds the validation of commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any
 
 NUMBER_MAX = 2**53 - 1
-"""JSON readers that use doubles represent integers up to this one exactly."""
+"""The largest integer in a command. JSON readers that use doubles still represent it exactly."""
 # Zone and gateway names are parts of keys and of URLs.
 IDENTIFIER_CHARS_MAX = 63
 
@@ -27,7 +27,7 @@ SHOWN_CHARS_MAX = 60
 
 
 def shown(value: Any) -> str:
-    """Return the beginning of the value in Python's notation, which is the same on all peers.
+    """Return a truncated `repr` of the value for an error message. The result is the same on all peers.
 
     All characters beyond ASCII are escaped: which of them `repr` escapes depends on the Unicode tables of the release
     of Python. Objects that msgpack makes of its extension types are not shown: their notation is the library's.
@@ -150,9 +150,10 @@ def check_fields(value: Any, name: str, checks: Mapping[str, Check], required: t
 def map_of(
     checks: Mapping[str, Check], required: tuple[str, ...] = (), *, noun: str = "field", nulls: bool = False
 ) -> Check:
-    """Return the check of a map. With `nulls`, each field may be null.
+    """Return a validator for a map with the fields in `checks`. With `nulls`, each field may be null.
 
-    Commands repeat most values of the one before. So the last plain one that passed in a field passes again at once.
+    Commands repeat most values of the previous command. So the validator remembers the last valid scalar of each field,
+    and accepts it again without a check.
     """
     passed: dict[str, object] = {}
     last_passed = passed.get

@@ -1,6 +1,6 @@
 """Short forms of the strings in compact rows: a number for a common word, bytes for hexadecimal digits and UUIDs.
 
-Each string has one short form, and comes back as it was. This is part of the stored format: peers compare digests.
+Each string has one short form, which decodes losslessly. This is part of the stored format: peers compare digests.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ os_glance_importing_to_stores os_glance_failed_import os_glance_import_task
 """
 WORDS = tuple(re.findall("[^ \n]+", _WORDS))
 _NUMBERS = {word: number for number, word in enumerate(WORDS)}
-# The length of the bytes tells what they were: digits have 16, 32 or 64; these two are padded.
+# The length of the bytes identifies their kind: hexadecimal digits have 16, 32 or 64; UUIDs and request IDs are padded.
 _UUID_BYTES = 17
 _REQUEST_BYTES = 18
 _is_uuid = re.compile(r"(?:req-)?[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}").fullmatch
-# Of each direction: about a megabyte.
+# Limits of the encoding cache and of the decoding cache. Each takes about a megabyte.
 _REMEMBERED_MAX = 4096
 _REMEMBERED_CHARS_MAX = 128
 
 
 def short_digits(text: str | None) -> Short:
-    """Return hexadecimal digits in lower case as bytes, and anything else as it is."""
+    """Convert a string of lower-case hexadecimal digits to bytes. Return any other value unchanged."""
     if not text:
         return text
     try:
@@ -62,7 +62,9 @@ def uuid_text(octets: bytes) -> str:
 
 
 class _ShortForms(dict[str | None, Short]):
-    """Most strings recur, and a hit in a dict runs no Python code."""
+    """A cache that maps strings to their compact encoding. Most strings recur, and a hit in a dict runs no Python
+    code.
+    """
 
     def __missing__(self, text: str | None) -> Short:
         chars = len(text or "")
@@ -100,6 +102,6 @@ class _Strings(dict[Short, str | None]):
 
 
 short: Callable[[str | None], Short] = _ShortForms().__getitem__
-"""Return the short form of a string, or None for None."""
+"""Encode a string for a compact row: a common word as a number, a hash or UUID as bytes, anything else unchanged."""
 spelled: Callable[[Short], Any] = _Strings().__getitem__
-"""Return the string of a short form."""
+"""Decode a string of a compact row; the inverse of `short`."""

@@ -1,4 +1,7 @@
-"""Zones, their gateways and leases in apply. The leader keeps heartbeats in memory; only lease changes are commands."""
+"""The commands that register zones and gateways, and change a zone's lease.
+
+The leader keeps heartbeats in memory; only changes of a lease are commands.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ def require_zone(ctx: Context, zone: str) -> None:
 
 
 def refuse_retired(ctx: Context, zone: str) -> None:
-    """Nothing new can belong to a retired zone."""
+    """Raise Refused if the zone is retired: nothing new may belong to a retired zone."""
     if is_retired(ctx.view, zone):
         raise Refused("zone_retired", f"zone {zone} is retired, and its name can't be used; use another", zone=zone)
 
@@ -86,7 +89,9 @@ def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endp
 
 
 def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
-    """Change a zone's lease, as the leader decided. Refused if the zone has changed since."""
+    """Mark a zone as live or not, as the leader has decided. Refused if the zone's version is no longer
+    `if_version`.
+    """
     zone = zone_row(ctx, command["zone"])
     if zone is None:
         raise Refused("zone_not_found", f"zone {command['zone']} is not registered", zone=command["zone"])
@@ -104,7 +109,7 @@ def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
 
 
 def _zone_or_new(ctx: Context, zone: str) -> Zone:
-    """Return the zone. A new one has version 0 until it is saved."""
+    """Return the zone's row, or a new one if the zone is not registered. A new row has version 0 until it is saved."""
     row = zone_row(ctx, zone)
     if row is None:
         if ctx.head.zones >= ZONES_MAX:

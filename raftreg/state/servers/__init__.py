@@ -1,4 +1,4 @@
-"""Servers in the state: which images are their backups, which copies stay, and whether each server can come back.
+"""Tracks Nova servers: which images are their backups, which copies are retained, and whether each can be restored.
 
 The registry knows a server by its backups, and by the *finding* of its zone's last backup run. Each write of either
 updates its row, two indexes and the sums, so no report reads all servers. Its *key* is a hash of its ID and project.
@@ -8,17 +8,17 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 |---|---|
 | `s`, key | numbers of its backups; its last copies; its group and the time of its copy; its last drill, if any |
 | `f`, key | its finding, with the zone |
-| `m`, key | marks of its deleted backups (`uploads`) |
+| `m`, key | fingerprints of its deleted backups (`uploads`) |
 | `g`, scope, group | how many servers; for the scope of all, also what the group is |
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |
 | `u`, key | the order of its newest backup, if that was deleted without giving up the server |
 | `e`, key | the order of the last recovery point with several disks whose delete began on purpose |
 | `x`, key, key | nothing: the first server's shared volumes are in the second's backups; `y` is the reverse |
-| `k`, zone, 0, number | a kept copy (`kept`) |
-| `d`, zone | what the zone doubts of its copies |
+| `k`, zone, 0, number | a retained copy (`kept`) |
+| `d`, zone | the zone's health report on its copies |
 | `v`, zone | when its scrub has last verified each data store |
 | `r`, zone | when its last backup run ended |
 | `p`, zone | where its data stores are (`raftreg.state.places`) |
-| `w`, scope | from where on servers must be judged again |
+| `w`, scope | the position from which servers must be re-evaluated |
 """

@@ -1,4 +1,4 @@
-"""What the registry accepts of an image's claim to be a backup: the field `backup_of`.
+"""Decides whether an image is accepted as a server's backup, and records the decision in its field `backup_of`.
 
 Users can edit properties. So an image that has data keeps its server, and a user can't add backups to another
 project's, or declare a server deleted. `raftreg.service.recovery_points` reads the result.
@@ -17,11 +17,14 @@ from raftreg.state.schema import Actor, BackupOf, Image
 from raftreg.state.servers import rows, uploads
 
 LEVEL = 5
-"""The feature level from which the state has servers."""
+"""The feature level from which the registry tracks Nova servers and their backups."""
 
 
 def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
-    """A new image gets the registry's time if the zone's is later. That must not put it before an earlier backup."""
+    """Set a new backup's property ORDER if it would otherwise sort before an earlier backup of its server.
+
+    That can happen when the zone's time `sent_us` is in the future, so that the image gets the registry's time instead.
+    """
     properties = image["properties"]
     if ctx.head.level < recovery_points.LEVEL or not recovery_points.names_server(image) or ORDER in properties:
         return
@@ -34,7 +37,7 @@ def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
 
 
 def stamp(ctx: Context, before: Image | None, image: Image, actor: Actor) -> None:
-    """Set or remove `backup_of` of an image that is about to be stored in place of `before`."""
+    """Decide which server an image is a backup of, and set or remove its `backup_of` before it replaces `before`."""
     claimed = recovery_points.claimed_server(image)
     image.pop("backup_of", None)
     if (accepted := _accepted_before(before, image)) is None:
@@ -91,7 +94,10 @@ def _project(image: Image, claimed: str | None, actor: Actor) -> str | None:
 
 
 def _note_deletion(accepted: BackupOf, before: Image | None, image: Image, actor: Actor) -> None:
-    """Keep the earlier note unless an administrator changes it."""
+    """Make sure that only an administrator can change the note in a backup that its server was deleted.
+
+    If the image's property differs from the last valid note, the valid note is kept in `accepted`.
+    """
     accepted.pop("deleted", None)
     written = image["properties"].get(DELETED, "")
     if _is_tenant(actor) or (before is not None and written == before["properties"].get(DELETED, "")):

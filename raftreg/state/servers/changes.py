@@ -1,4 +1,7 @@
-"""Servers in apply: their rows follow their backups, and a last copy stays until a newer recovery point is there."""
+"""Updates the rows of Nova servers when their backups change, and applies the commands that concern servers.
+
+A server's last copy in a zone is retained until a newer recovery point has arrived.
+"""
 
 from __future__ import annotations
 
@@ -37,17 +40,17 @@ from raftreg.state.zones import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256
-# Of a server in one zone. The zone retains further ones without a record.
+# The most last copies of one server in one zone. The zone retains further ones without a record.
 _LAST_MAX = 256
-# If more servers depend on one, they are judged again in steps.
+# If more servers depend on one server's backups, they are re-evaluated in steps.
 _DEPENDENTS_MAX = 16
 _STEP_SERVERS = 256
 _STEP_BYTES_MAX = 512 * 1024
-_RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to be removed
+_RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
 
 
 def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
-    """`image` was stored in place of `before`."""
+    """Update the affected servers' lists of backups after `image` has replaced `before`. None means no image."""
     old = server_of(before)
     new = server_of(image)
     if before is not None and old is not None:
@@ -80,9 +83,12 @@ def _newer(backups: Iterable[Image], image: Image) -> list[Image]:
 
 
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
-    """Note the copies that zones keep of an image which was just removed. Returns whether that was a rotation."""
+    """Record the copies that zones retain of a just deleted image, and update its server.
+
+    Return whether the delete was a backup rotation: the command says so, or the server has a newer backup.
+    """
     replicas = image["replication"]["zones"] if "replication" in image else {}
-    # A copy that counts as missing may be on a disk that comes back. From level 6 on, it is missing as a last copy too,
+    # A copy that counts as missing may be on a disk that recovers. From level 6 on, it is missing as a last copy too,
     # until its zone offers it.
     known: Image = {**image, "locations": [at for at in image["locations"] if at["status"] != "deleted"]}
     there: list[Location] = [at | {"status": "active"} for at in known["locations"]]
@@ -120,9 +126,10 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
 
 
 def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
-    """Whether the deleted image is of a recovery point that was never complete, beside an earlier one that matters.
+    """Return whether a deleted backup was only part of a never completed recovery point, while an earlier one matters.
 
-    The first delete of a complete point is noted, since the point is incomplete for the further ones.
+    Such a delete does not give up the server. The first delete in a complete point is recorded here, since the point
+    looks incomplete at the later deletes.
     """
     if (count := disk_of(image)[1]) == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
         return False
@@ -134,7 +141,11 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
 
 
 def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
-    """From level 6 on, `_save` releases the copies that this one replaces."""
+    """Record a zone's copy of a deleted backup as a last copy of its server.
+
+    Below feature level 6, a zone has only the newest such copy. From that level on, it has up to `_LAST_MAX`, and
+    `_save` releases the copies that this one replaces.
+    """
     if ctx.head.level < recovery_points.LEVEL:
         if any(order(last) >= order(copy) for last in row.last_in(ctx.view, zone)):
             return
@@ -164,7 +175,10 @@ def retained(ctx: Context, zone: str, copy: Image) -> None:
 
 
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
-    """Whoever deletes an empty backup, or one that has burnt, only tidies up."""
+    """Return whether a deleted backup had readable data, in a live zone or in the zone that deleted it.
+
+    Deleting an empty or lost backup is only a clean-up, and does not give up the server.
+    """
     own = (command.get("actor") or {}).get("zone")
     return any(name == own or ((zone := get_zone(view, name)) and zone["live"]) for name in holders(image))
 
@@ -176,8 +190,11 @@ def _release(ctx: Context, row: Row, zones: list[str]) -> None:
 
 
 def _needed(ctx: Context, row: Row, zone: str) -> list[int]:
-    """Return the zone's last copies that no newer recovery point has replaced: there, or elsewhere if the rules send
-    none there any more."""
+    """Return the image numbers of the server's last copies that `zone` must still retain.
+
+    A copy is needed until a newer recovery point has replaced it in that zone, or elsewhere if the rules no longer send
+    backups to the zone.
+    """
     view = ctx.view
     if is_retired(view, zone) or not (last := row.last_in(view, zone)):
         return []
@@ -189,7 +206,7 @@ def _needed(ctx: Context, row: Row, zone: str) -> list[int]:
 
 
 def _save(ctx: Context, row: Row) -> None:
-    """Save the server, and judge those again whose shared volumes it holds."""
+    """Save a server's row, and re-evaluate the servers whose shared volumes are in its backups."""
     _save_alone(ctx, row)
     dependents = list(islice(shares.dependents(ctx.view, row.key), _DEPENDENTS_MAX + 1))
     for key in dependents[:_DEPENDENTS_MAX]:
@@ -200,7 +217,10 @@ def _save(ctx: Context, row: Row) -> None:
 
 
 def _save_alone(ctx: Context, row: Row) -> None:
-    """Write the row, or delete it if nothing is left of the server; and its place in indexes and sums."""
+    """Re-evaluate one server, release its replaced last copies, and update its row, its index rows and the totals.
+
+    The row is deleted if the server no longer belongs in the report.
+    """
     needed = {zone: _needed(ctx, row, zone) for zone in row.last}
     for zone, numbers in row.last.items():
         for number in sorted({*numbers} - {*needed[zone]}):
@@ -223,7 +243,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
 
 
 def _shares(row: Row) -> tuple[list[bytes], list[bytes]]:
-    """Return the server's rows of the index, and the keys of the sums that count it."""
+    """Return the server's keys in the index by age, and the keys of the totals that count it."""
     scopes = rows.in_scopes(row.key)
     made_s = int.from_bytes(row.place[GROUP_BYTES:], "big")
     sums = [GROUPS + scope + row.place[:GROUP_BYTES] for scope, _ in scopes]
@@ -232,7 +252,9 @@ def _shares(row: Row) -> tuple[list[bytes], list[bytes]]:
 
 
 def _count(ctx: Context, row: Row, group: Group | None) -> None:
-    """Enter the server at its place, in this group; None: take it out."""
+    """Add the server to the index by age and to the totals of `group`. If `group` is None, remove the server from
+    them.
+    """
     index, sums = _shares(row)
     for key in index:
         if group is None:
@@ -249,7 +271,9 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
 
 
 def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
-    """Judge the server of a kept copy again, if that is its last one."""
+    """Re-evaluate the server of a retained copy, if that is a last copy. With `remove`, first delete the copy's
+    record.
+    """
     server = server_of(kept.last_copy(ctx.view, zone, number))
     if remove:
         kept.remove(ctx, zone, number)
@@ -262,7 +286,10 @@ def removal_confirmed(ctx: Context, zone: str, number: int) -> None:
 
 
 def check_copies(before: Image, image: Image, actor: Actor) -> None:
-    """Refuse an update that takes a protected copy away. Only that copy's zone may; for a user, only a lost one."""
+    """Refuse an update that removes or changes a protected replica: one of a backup, or with a retention period.
+
+    Only the replica's own zone may do that, and on behalf of a user only if the replica is no longer active.
+    """
     replicas = before["replication"]["zones"] if "replication" in before else {}
     for at in before["locations"]:
         replica = replicas.get(at["zone"] or "")
@@ -282,7 +309,10 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
 
 
 def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
-    """Take servers out of the report until their next backup or finding. The delay of their last copies begins."""
+    """Remove servers from the report until their next backup, or until a backup run reports them again.
+
+    The retention period of their last copies starts.
+    """
     forgotten = 0
     if "runs_of" in command:
         ctx.delete(rows.RUNS + command["runs_of"].encode())
@@ -298,7 +328,7 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
 
 
 def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
-    """Replace the findings of some servers. A zone has no say about a server whose backups are from another one."""
+    """Store the results of a zone's backup run for some servers. Ignore servers whose backups are from another zone."""
     zone = command["zone"]
     changed = False
     require_zone(ctx, zone)
@@ -319,7 +349,10 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
 
 
 def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
-    """Replace the last drill of a backup's server. It stays as long as the server is in the report."""
+    """Record the result of a drill (a trial restore) as the latest one of the backup's server.
+
+    The result stays as long as the server is in the report.
+    """
     require_zone(ctx, command["zone"])
     uuid = command["backup"]
     image = get_image(ctx.view, {"uuid": uuid})
@@ -337,7 +370,7 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
 
 
 def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
-    """Replace what a zone doubts of its copies. The catalogue doesn't change, so there is no revision."""
+    """Replace a zone's health report on its copies. The catalogue doesn't change, so this takes no revision."""
     zone = command["zone"]
     new = command["doubts"]
     if get_zone(ctx.view, zone) is None:
@@ -366,7 +399,10 @@ def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
 
 
 def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
-    """Note where a zone's data stores are. That may change which copies count, for rules and for servers."""
+    """Record the storage IDs of a zone's data stores.
+
+    They decide which copies are independent, so a change may start a re-evaluation of rules and servers.
+    """
     zone = command["zone"]
     view = ctx.view
     require_zone(ctx, zone)
@@ -392,7 +428,11 @@ def judge_all_again(ctx: Context) -> None:
 
 
 def epoch_begun(ctx: Context) -> None:
-    """The state may name copies that were removed since, so none counts until its zone has looked."""
+    """Mark the zones' copies as unverified at the start of an epoch, until each zone has compared them with the
+    registry.
+
+    The restored state may name copies that were removed since.
+    """
     for name, zone in queries.zones(ctx.view).items() if ctx.head.level >= standing.LEVEL else ():
         if zone["gateways"] and "retired" not in zone:
             ctx.put(rows.DOUBTS + name.encode(), pack(rows.doubts_of(ctx.view, name) | {"problem": rows.NOT_COMPARED}))
@@ -411,7 +451,7 @@ def has_work(view: View) -> bool:
 
 
 def work(ctx: Context) -> None:
-    """Take a step: judge some servers again, or remove kept copies of a retired zone."""
+    """Take one step of pending work: re-evaluate a batch of servers, or remove retained copies of a retired zone."""
     job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
     scope = job.removeprefix(WORK)
     if not scope:
@@ -432,7 +472,10 @@ def work(ctx: Context) -> None:
 
 
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    """Enter the next images into their servers; see `levels.Migration`. An image is as much work as four rows."""
+    """Take one step of the migration that builds the servers' rows from existing backups; see `levels.Migration`.
+
+    An image counts as four of the `rows_max` rows.
+    """
     images: list[Image] = []
     following = None
     size = 0
@@ -448,7 +491,7 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
 
 
 def check_rows(view: View) -> None:
-    """Raise AssertionError unless indexes and sums are those of the servers, and these are as their backups say."""
+    """Assert that the servers' rows match their backups, and that the indexes and totals match these rows."""
     index: set[bytes] = set()
     sums: Counter[bytes] = Counter()
     last = set()

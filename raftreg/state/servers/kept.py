@@ -1,7 +1,8 @@
-"""Kept copies: what a zone has of a deleted image because of a rule, until it confirms that the data are gone.
+"""Records of retained copies: replicas of deleted images, each listed until its zone confirms that the data are gone.
 
-The row has the whole image, so that a zone which has lost its database can undelete it. Its first byte says whether it
-is a *last copy*, which no newer, complete recovery point has replaced in that zone. Its delay has not begun.
+The row has the whole image, so that a zone which has lost its database can undelete it. Its first byte shows whether it
+is a *last copy*, which no newer, complete recovery point has replaced in that zone. The retention period of a last copy
+has not started.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ def put(ctx: Context, zone: str, image: Image, *, is_last: bool) -> None:
 
 
 def release(ctx: Context, zone: str, number: int) -> None:
-    """The copy is no longer a last one."""
+    """Turn a last copy into an ordinary retained copy, so that its retention period can start."""
     if (row := ctx.get(key := prefix(zone) + u64(number))) is not None:
         ctx.replace(key, row, _DELAYED + row[1:])
 
@@ -51,12 +52,12 @@ def last_copy(view: View, zone: str, number: int) -> Image | None:
 
 
 def last_keys(view: View) -> list[bytes]:
-    """Return the keys of all last copies. It reads all rows."""
+    """Return the row keys of all last copies. This reads the records of all retained copies."""
     return [key for key, row in view.scan(KEPT, prefix_end(KEPT)) if row.startswith(_LAST)]
 
 
 def page(view: View, zone: str, after: int, rows_max: int) -> tuple[list[Image], int | None]:
-    """Return kept copies of the zone by number, and the next `after`, or None at the end."""
+    """Return a page of a zone's retained copies by image number, and the next `after`, or None at the end."""
     images: list[Image] = []
     size = 0
     for _, row in view.scan(prefix(zone) + u64(after + 1), prefix_end(prefix(zone))):

@@ -1,4 +1,4 @@
-"""A server's verdict in words."""
+"""Explains a server's recovery state to operators: the reason and the notes in the server report."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _RESULTS = {
 
 
 def reason(view: View, row: Row, verdict: Verdict) -> str:
-    """Return why the server is in its state."""
+    """Return a sentence that explains the server's state in the report, such as why it is `behind`."""
     (_, project), group, newest, _, finding = verdict[:5]
     there = ", ".join(group.holders)
     if group.state == "deleted" and verdict.deleted_s:
@@ -98,7 +98,7 @@ def _why_behind(view: View, newest: Image) -> str:
 
 
 def notes(view: View, verdict: Verdict) -> Iterator[str]:
-    """Yield what else an operator should know."""
+    """Yield further warnings about a server for the report, such as disks that no backup holds."""
     if (state := verdict.group.state) in EXEMPT:
         return
     if verdict.finding and verdict.was_missed and state not in ("no_backup", "backup_failed"):

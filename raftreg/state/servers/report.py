@@ -1,4 +1,4 @@
-"""The report by server. Its cost grows with the number of zones, not with that of servers."""
+"""The report on whether each Nova server can be restored. Its cost grows with the number of zones, not of servers."""
 
 from __future__ import annotations
 
@@ -36,19 +36,22 @@ from raftreg.state.words import uuid_text
 STATES: tuple[ServerState, ...] = get_args(ServerState)
 ALL_STATES = (*STATES, *EXEMPT)
 AGES_H = (6, 12, 24, 48, 168)
-"""The upper ends of the ranges of ages. Ages are rounded up to the hour for them."""
+"""The upper bounds, in hours, of the histogram of recovery point ages. Ages are rounded up to the hour for it."""
 _BEYOND = b"\xff" * 64
 _RANKS = {"behind": b"1", "safe": b"2", "excluded": b"3", "deleted": b"4"}
 # In these states it matters first whether the zones are reachable.
 _COPIED = ("safe", "behind", "drill_failed", "backup_failed")
 _NAMESAKES_MAX = 16
-# Backups that are asked for the name. Those that a user makes between the nightly ones have none.
+# How many recent backups are searched for the server's name. Those that a user makes between nightly runs lack it.
 _NAMING_MAX = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """All that is given must match. `only_in`: their copy is in this zone, and in no further one."""
+    """The filters of the server report. A server must match all that are given.
+
+    `only_in` selects the servers whose recovery point is replicated to this zone and to no other.
+    """
 
     zones: Collection[str] = ()
     project: str | None = None
@@ -57,7 +60,7 @@ class Selection:
 
 
 class Report:
-    """Reads one view at the time `now_us`."""
+    """The recovery report for the selected servers, computed from one view of the state at the time `now_us`."""
 
     def __init__(self, view: View, now_us: int, selection: Selection | None = None) -> None:
         self._view = view
@@ -68,7 +71,7 @@ class Report:
         self._level = level(view)
 
     def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
-        """Return why the registry can't rely on the zone now."""
+        """Return why the registry can't rely on a zone now, as a server state and a message, or None if it can."""
         zone = None if name is None else get_zone(self._view, name)
         if zone is None:
             return None if name is None else ("unreadable", f"zone {name} is not registered")
@@ -81,7 +84,9 @@ class Report:
         return None if problem is None else ("unreadable", f"{source}: {problem}")
 
     def _state(self, group: Group) -> tuple[ServerState | ExemptState, str | None]:
-        """Return the state that is reported, with its reason if a zone is the cause."""
+        """Return the state to report for a group of servers, given the zones' health, and the reason if a zone is the
+        cause.
+        """
         home = self._trouble(group.zone)
         there = [self._trouble(zone) for zone in group.holders]
         is_copied = group.state in _COPIED or (group.state in ("volumes", "vtpm") and group.holders)
@@ -101,7 +106,7 @@ class Report:
         return list(self._selected())
 
     def _selected(self) -> Iterator[tuple[bytes, Group, ServerState | ExemptState, int]]:
-        """Yield the groups: the beginning of their rows in the index, what they are, their state and size."""
+        """Yield each group of servers that matches the filters: its index prefix, the group, its state and its size."""
         prefix = GROUPS + self._scope
         wanted = self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
@@ -121,7 +126,7 @@ class Report:
         return group.state != "owner_unknown" and None in map(self._trouble, group.holders)
 
     def sums(self) -> ServerSums:
-        """Of the selected servers. There are `ages` only if all are selected."""
+        """Return the totals of the selected servers, overall and by zone. `ages` is filled only if no filter is set."""
         zones: dict[str, ZoneServers] = {}
         total = _no_servers()
         doubtful = 0
@@ -151,7 +156,11 @@ class Report:
         return {**total, "zones": dict(sorted(zones.items())), "ages": ages, "applying": applying}
 
     def _ages(self, servers: int, doubtful: int) -> list[AgeRange]:
-        """The hours also count the `doubtful` copies. They are taken from the youngest, which never flatters."""
+        """Return the histogram of the recovery point ages of the restorable `servers`.
+
+        The hourly counters also include `doubtful` servers, whose copies can't be restored now. They are subtracted
+        from the youngest ranges, so the result never looks better than reality.
+        """
         now_h = self._now_us / 3_600_000_000
         found = Counter[int]()
         first = HOURS + max(1, math.ceil(now_h - AGES_H[-1])).to_bytes(4, "big")
@@ -164,9 +173,10 @@ class Report:
         return [*ranges, {"max_s": None, "servers": servers - sum(found[most] for most in AGES_H)}]
 
     def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
-        """Return servers, and the next `after`, or None at the end.
+        """Return a page of the selected servers, and the next `after`, or None at the end.
 
-        Those at risk come first, then those behind, safe and exempt; each without a copy first, then the oldest.
+        Servers at risk come first, then those that are behind, safe and exempt. Within each class, servers without a
+        copy come first, then those with the oldest copy.
         """
 
         def following(prefix: bytes, rank: bytes) -> list[tuple[bytes, bytes]]:
@@ -188,7 +198,9 @@ class Report:
         return servers, after if heads else None
 
     def with_id(self, server: str) -> list[ServerReport]:
-        """Return the servers with this ID, each with all its backups. It is one, unless projects claim the same ID."""
+        """Return the servers with this ID, each with all its backups. There are several only if projects claim the same
+        ID.
+        """
         prefix = ROWS + rows.id_key(server)
         found = []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):

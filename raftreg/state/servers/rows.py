@@ -1,4 +1,4 @@
-"""The rows of servers, and those in which zones report on their copies and their backup runs."""
+"""The stored rows of Nova servers, and the rows in which zones report on their copies and their backup runs."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ UNENDED, ENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b
 VERIFIED = SERVERS + b"v"
 VERIFIED_LEVEL = 6
 ALL = b"*"
-"""The scope of all servers."""
+"""The key part that selects all servers in indexes and totals, as opposed to one project's servers."""
 ID_BYTES = 8
 GROUP_BYTES = 6
 TIME_BYTES = 5
 _PROJECT_BYTES = 6
 SEARCHED_MAX = 16
-"""Recovery points that are searched for the successor of a copy, or for the newest that is trusted."""
+"""How many of a server's newest recovery points are searched for a copy's successor, or for a trusted backup."""
 NOT_COMPARED = "it has not compared its copies with the restored registry; see `zonegw status` there"
-"""Each zone's problem from the beginning of an epoch until it sends its doubts."""
+"""The problem that is shown for each zone from the start of an epoch until the zone sends its health report."""
 NO_DOUBTS: Doubts = {"problem": None, "owners": [], "kept": []}
 
 
 def id_key(server: str) -> bytes:
-    """Return the beginning of the keys of all servers with this ID. Each project may have one."""
+    """Return the key prefix of all servers with this ID. Each project may have a server with the same ID."""
     return hash16(server.encode())[:ID_BYTES]
 
 
@@ -44,12 +44,12 @@ def key_of(server: Server) -> bytes:
 
 
 def in_scopes(key: bytes) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the scopes of a server, each with the end of its rows in the index."""
+    """Return the two index scopes of a server (all servers, and its project), each with the suffix of its index key."""
     return (ALL, key), (b"p" + key[ID_BYTES:], key[:ID_BYTES])
 
 
 def key_in(scope: bytes, rest: bytes) -> bytes:
-    """Return the server's key for what follows the scope in a row of the index."""
+    """Recover a server's key from an index key, given as its `scope` and the `rest` that follows the scope."""
     return rest[GROUP_BYTES + TIME_BYTES :] + scope[1:]
 
 
@@ -74,7 +74,7 @@ def _decoded(row: bytes | None) -> Doubts:
 
 
 class Drill(NamedTuple):
-    """A server's last drill. `backup` is the bytes of a UUID."""
+    """The result of a server's last drill (trial restore). `backup` is the restored image's UUID, as bytes."""
 
     time_s: int
     zone: str
@@ -84,8 +84,12 @@ class Drill(NamedTuple):
 
 @dataclass(slots=True)
 class Row:
-    """`backups` are numbers, the newest first; those with a copy in another zone are negative. `last` has the numbers
-    of the last copies by zone. `place` is group and time in the indexes; empty for a new server."""
+    """The registry's record of one Nova server.
+
+    `backups` are image numbers, newest first; a number is negated if the backup has a copy in another zone. `last` has
+    the numbers of the last copies by zone. `place` is the server's position in the indexes (group and time), and is
+    empty for a new server.
+    """
 
     key: bytes
     backups: list[int] = field(default_factory=list)
@@ -110,7 +114,7 @@ class Row:
         return pack((self.backups, last, self.place, *(self.drill or ())))
 
     def images(self, view: View, *, copied: bool = False) -> Iterator[Image]:
-        """Yield the backups, the newest first."""
+        """Yield the server's backups, newest first. With `copied`, yield only those with a copy in another zone."""
         for number in self.backups:
             if number < 0 or not copied:
                 image = read_image(view, abs(number))
@@ -132,12 +136,14 @@ class Row:
         return sorted(filter(None, found), key=order, reverse=True)
 
     def last_copies(self, view: View) -> list[Image]:
-        """Return those of all zones, the newest first. Each zone's copy has a record of its own."""
+        """Return the server's last copies in all zones, newest first. An image occurs once for each zone that retains
+        it.
+        """
         return sorted((image for zone in self.last for image in self.last_in(view, zone)), key=order, reverse=True)
 
 
 def intact(view: View, zone: str, last: list[Image]) -> list[Image]:
-    """Return those of the zone's last copies that it has not reported as unreadable."""
+    """Return the copies in `last` that their zone has not reported as unreadable."""
     return [image for image in last if image["number"] not in doubts_of(view, zone)["kept"]]
 
 

@@ -1,4 +1,4 @@
-"""An index of the servers that depend on another server's backups, since those hold a volume that both have."""
+"""An index of the servers that depend on another server's backups, because those contain a volume that both share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def _after(view: View, prefix: bytes) -> Iterator[bytes]:
 
 
 def holders(view: View, key: bytes) -> set[bytes]:
-    """Return the keys of the servers on which this one depends."""
+    """Return the keys of the servers whose backups contain shared volumes of the server `key`."""
     return set(_after(view, _HOLDERS + key))
 
 
@@ -34,7 +34,7 @@ def set_holders(ctx: Context, key: bytes, wanted: set[bytes]) -> None:
 
 
 def check_rows(view: View, servers: Iterable[bytes]) -> None:
-    """Raise AssertionError unless both directions agree, and only these servers depend on others."""
+    """Assert that both directions of the index of shared volumes agree, and that only `servers` depend on others."""
     pairs = [(key, holder) for key in servers for holder in holders(view, key)]
     assert {*_after(view, _HOLDERS)} == {key + holder for key, holder in pairs}, "a removed server has shared volumes"
     assert {*_after(view, _DEPENDENTS)} == {holder + key for key, holder in pairs}, "the index of dependents is wrong"

@@ -1,4 +1,4 @@
-"""The standing of a zone's copy: what the registry can say for or against its deletion.
+"""Determines the *standing* of a zone's copy: the registry's evidence on whether the zone may delete it.
 
 The registry or the zone may have been rolled back. So the standing follows from the server's present backups, and not
 only from what was recorded at the delete. A copy without a record is `unrecorded`, never free.
@@ -16,11 +16,13 @@ from raftreg.state.servers import kept, rows, verdicts
 from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
 
 LEVEL = 6
-"""The feature level from which zones can offer the copies that the registry lacks."""
+"""The feature level from which zones can register copies again that the registry has lost (`offer_copy`)."""
 
 
 def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
-    """Return the standing of the zone's copy of an image."""
+    """Classify a zone's copy of an image (live, last copy, superseded, …), so that the zone can decide on its
+    deletion.
+    """
     number, image, tombstone = find(view, copy)
     record = image or (kept.get(view, zone, number) if number else None)
     keys = [at["key"] for at in _in_zone(record, zone)] if record else []
@@ -67,14 +69,18 @@ def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone
 
 
 def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) -> list[list[Image]]:
-    """Return the server's later recovery points of which a rule protects a copy in the zone."""
+    """Return the server's recovery points later than `after` that a replication rule protects in the zone."""
     copies = [*row.recent(view, copied=True), *rows.intact(view, zone, row.last_in(view, zone))]
     later = [image for image in copies if recovery_points.order(image) > after]
     return verdicts.successors(view, read_head(view).level, row, later, zone)
 
 
 def has_moved(newer: list[Image], zone: str) -> bool:
-    """Whether one of a server's newer recovery points has all its copies, and the rules send none to this zone."""
+    """Return whether a server's backups are now replicated elsewhere than to `zone`.
+
+    That is so if the rules send none of the `newer` backups to the zone, and these include a fully replicated recovery
+    point.
+    """
     ruled = (image for image in newer if "replication" in image and image["size"])
     copied = (image for image in ruled if set(image["replication"]["rules"].values()) == {None})
     return not _is_wanted(newer, zone) and bool(recovery_points.complete_points(copied))

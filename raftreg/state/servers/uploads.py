@@ -1,7 +1,8 @@
-"""Tells a new backup from an upload of an earlier one with its properties, which would make old data the newest.
+"""Distinguishes a new backup from a re-upload of an earlier one, which would make old data count as the newest.
 
-Both arrive by the same requests. But the upload has an old description, or the digest of an earlier backup. So a server
-keeps a *mark* of each of its last deleted backups: parts of the digest and of the description's time.
+Both arrive by the same requests. But the re-upload has an old description of its server, or the digest of an earlier
+backup. So the registry keeps a fingerprint (*mark*) of each of a server's recently deleted backups: parts of the digest
+and of the description's time.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ _TIME_BYTES = 3
 
 
 def is_upload(view: View, image: Image) -> bool:
-    """Whether an image that has just got its data only repeats a backup of its server, or a part of one."""
+    """Return whether an image that has just got its data only repeats an earlier backup of its server, or part of
+    one.
+    """
     if server_description.is_copied(image["properties"], image["created_at"] / 1e6):
         return True
     row = rows.read(view, rows.key_of(server_of(image) or ("", None)))
@@ -45,6 +48,7 @@ def is_upload(view: View, image: Image) -> bool:
 
 
 def remember(ctx: Context, key: bytes, deleted: Image) -> None:
+    """Store the fingerprint of a deleted backup with its server, so that a re-upload is recognised."""
     if mark := _mark(deleted):
         ctx.put(rows.MARKS + key, pack([*dict.fromkeys((mark, *_marks(ctx.view, key)))][:_COMPARED_MAX]))
 
@@ -58,7 +62,10 @@ def _is_described(image: Image) -> bool:
 
 
 def _mark(image: Image) -> bytes:
-    """Empty without a digest, as for Nova's snapshots within Ceph."""
+    """Return a backup's fingerprint, made of its data's digest, its disk number and the time of its description.
+
+    The fingerprint is empty for an image without a digest, such as Nova's snapshots within Ceph.
+    """
     properties = image["properties"]
     if not (image["size"] and image["os_hash_value"]):
         return b""

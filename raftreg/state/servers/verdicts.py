@@ -1,4 +1,4 @@
-"""A server's verdict: its state and its recovery point, from its backups, its last copies and its finding.
+"""Evaluates a server: derives its *verdict* (state and recovery point) from its backups, last copies and backup run.
 
 Verdicts are stored in the indexes. So below `recovery_points.LEVEL` they must stay those of release 0.3.0, which took
 any image with data in another zone for a recovery point.
@@ -24,7 +24,10 @@ EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
 
 
 class Group(NamedTuple):
-    """`state` is what the backups say; whether the zones are there is asked when it is reported."""
+    """The attributes by which servers are grouped: their zone, their state, and the zones with their recovery point.
+
+    `state` does not consider whether the zones are reachable; the report checks that when it is made.
+    """
 
     zone: str | None
     state: ServerState | ExemptState
@@ -36,10 +39,15 @@ class Group(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """`newest` is the newest backup, else the newest last copy. `point` has the images of the recovery point, with the
-    root disk first. `finding` is that of the server's own zone. `latest` has `newest` and the other disks of its
-    recovery point, as far as they exist. The age counts from `taken_us`. `awaited` is a server whose backups should
-    hold a shared volume, and don't."""
+    """The result of evaluating a server: its state (in `group`), and the recovery point that would restore it.
+
+    - `newest` is the newest backup, or else the newest last copy.
+    - `point` has the images of the recovery point, with the root disk first.
+    - `finding` is the result of the last backup run in the server's own zone.
+    - `latest` has `newest` and the other disks of its recovery point, as far as they exist.
+    - `taken_us` is the time from which the recovery point's age counts.
+    - `awaited` is another server whose backups should hold a shared volume, but don't.
+    """
 
     server: Server
     group: Group
@@ -52,7 +60,7 @@ class Verdict(NamedTuple):
 
     @property
     def shares(self) -> dict[bytes, tuple[str, str]]:
-        """By key, each server that holds shared volumes of the recovery point, with those disks."""
+        """The other servers whose backups hold shared volumes of this recovery point, as {server key: (ID, disks)}."""
         root = self.point[0] if self.point else None
         if root is None or not server_description.is_current(root["properties"], root["created_at"] / 1e6):
             return {}
@@ -83,21 +91,22 @@ class Verdict(NamedTuple):
 
     @property
     def was_missed(self) -> bool:
-        """Whether the last run has made no backup of it, and nothing else has since."""
+        """Whether the last backup run has missed the server, and no complete backup was made since."""
         if self.finding is None or self.finding["result"] not in ("skipped", "failed", "unknown"):
             return False
         return self.newest is None or self.is_unfinished or self.newest["created_at"] < self.finding["time"]
 
 
 def keepers(image: Image) -> list[str]:
-    """Return the holders whose copy a rule protects. A copy that a user has asked for ends with its image."""
+    """Return the zones whose copy of the image a replication rule protects. Other copies are deleted with the image."""
     return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]
 
 
 def successors(view: View, level: int, row: Row, images: list[Image], zone: str) -> list[list[Image]]:
-    """Return the recovery points among a server's backups and last copies that can replace other copies in the zone.
+    """Return the recovery points among `images`, a server's backups, that can replace older copies in the zone.
 
-    One with a last copy need only be complete, or a server whose points all have a flaw would keep each of them.
+    A point that contains a last copy only needs to be complete. Otherwise a server whose points all have a flaw would
+    retain every one of them.
     """
 
     def is_usable(point: list[Image]) -> bool:
@@ -111,7 +120,10 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
 
 
 def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
-    """The row must be listed. `can_read(zone)`: whether that zone's copies count; by default all do."""
+    """Evaluate a server: return its state and its recovery point, including volumes that other servers' backups hold.
+
+    `row.is_listed` must be true. `can_read(zone)` returns whether that zone's copies count; by default all do.
+    """
     verdict = alone = _judge_alone(view, level, row, can_read)
     if level < recovery_points.LEVEL or alone.group.state not in ("safe", "behind"):
         return alone
@@ -159,7 +171,9 @@ def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], boo
 
 
 def with_siblings(image: Image, others: Iterable[Image]) -> list[Image]:
-    """Return the backup and the other disks of its recovery point, by disk. It reads no further than needed."""
+    """Return a backup and the other disks of its recovery point, by disk. `others` is consumed only as far as
+    needed.
+    """
     found = {disk_of(image): image}
     siblings = (other for other in others if are_siblings(image, other) and disk_of(other) not in found)
     for sibling in islice(siblings, disk_of(image)[1] - 1):
@@ -201,7 +215,7 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
         return "drill_failed"
     if verdict.was_missed:
         return "backup_failed"
-    if lacks & {"volumes", "vtpm"}:  # these last, so they must not hide a new failure
+    if lacks & {"volumes", "vtpm"}:  # these states are permanent, so they must not hide a new failure
         return "volumes" if "volumes" in lacks else "vtpm"
     numbers = {image["number"] for image in verdict.point}
     is_current = newest["number"] in numbers and not any(map(row.is_last, verdict.point))
@@ -209,7 +223,10 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
 
 
 def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str, Image]) -> Iterator[Backup]:
-    """Yield the backups with their copies outside the server's zone, the newest first, and note them in `images`."""
+    """Yield the server's replicated backups and last copies, newest first, each with its copies outside `zone`.
+
+    The image of each yielded backup is added to `images` under its UUID.
+    """
     intact = [image for at in row.last for image in rows.intact(view, at, row.last_in(view, at))]
     if level < recovery_points.LEVEL:
         intact = [image for image in intact if places.is_beyond(view, image, zone)]

@@ -108,7 +108,9 @@ def serial_of(view: View, number: int) -> int:
     archived.
     """
     row = view.get(_numbers_key(number))
-    return 0 if row is None else next((serial for serial, ends in unpack(row) if number & 0xFF in ends), 0)
+    if row is None:
+        return 0
+    return next((serial for serial, last_bytes in unpack(row) if number & 0xFF in last_bytes), 0)
 
 
 def by_uuid(view: View, uuid: str) -> Remains | None:
@@ -117,7 +119,9 @@ def by_uuid(view: View, uuid: str) -> Remains | None:
         return None
     wanted = uuid_bytes(uuid)
     _, row = next(view.scan(ARCHIVED_UUIDS + wanted, _UUIDS_END), (b"", b""))
-    for entry in _entries(row) if wanted in row else ():
+    if wanted not in row:
+        return None
+    for entry in _entries(row):
         if entry.startswith(wanted):
             return Remains(int.from_bytes(entry[16:23], "big"), uuid, int.from_bytes(entry[23:], "big"))
     return None
@@ -166,7 +170,7 @@ def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
         for entry in _entries(row):
             assert lower < entry[:16] <= key[1:], "archived UUIDs are not in order"
             lower = entry[:16]
-            uuids = uuids + 1
+            uuids += 1
             difference -= int.from_bytes(entry[16:23], "big")
     assert (difference, uuids) == (0, sum(counts.values())), "archived UUIDs and numbers do not match"
     assert (total.added - total.removed, total.images) == (len(listed), uuids), "the totals of the archive are wrong"

@@ -84,7 +84,7 @@ def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
             return found, after
         tombstone: Tombstone = unpack(packed)
         after = tombstone["number"]
-        size = size + len(packed)
+        size += len(packed)
         if tombstone.get("confirmed_at", tombstone["deleted_at"]) <= until_us and tombstone in settled:
             ended = view.get(ended_history_key(tombstone["revision"])) or b""
             size += len(ended)
@@ -123,7 +123,10 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
     ended_us = file.ended_us
     for number in command["numbers"]:
         packed = ctx.get(tombstone_key(number))
-        if packed is None or (tombstone := unpack(packed)) not in settled:
+        if packed is None:
+            continue
+        tombstone = unpack(packed)
+        if tombstone not in settled:
             continue
         ended = ctx.get(ended_history_key(tombstone["revision"])) or b""
         if checksums.get(number) not in (None, zlib.crc32(packed + ended)):
@@ -132,7 +135,7 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
         ctx.delete(ended_history_key(tombstone["revision"]))
         ctx.delete_derived(uuid_key(tombstone["uuid"]))
         archived.remember(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
-        count = count + 1
+        count += 1
         ended_us = max(ended_us, unpack(ended)[0] if ended else ctx.age_us)
     ctx.head.tombstones -= count
     ctx.put(file_key(file.serial), pack(file._replace(images=file.images + count, ended_us=ended_us)))

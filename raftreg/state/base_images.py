@@ -85,7 +85,8 @@ def select(
     selection = Selection()
     for term in terms:
         image = _by_uuid(view(), term)
-        found = yield from _public(view, now_us, zones, name=(image and image["name"]) or term)
+        name = image["name"] if image and image["name"] else term
+        found = yield from _public(view, now_us, zones, name=name)
         if image is not None:
             is_listed = is_base_image(image) and _is_listed(view(), image, zones)
             found.images = {image["number"]: _essentials(image)} if is_listed else {}
@@ -96,7 +97,8 @@ def select(
             for base in newest.values():
                 selection.required.add(base.number)
                 if image is None:
-                    selection.publishers.update(filter(None, [base.home_zone]))
+                    if base.home_zone:
+                        selection.publishers.add(base.home_zone)
                     found.absent += yield from _replacements(view, now_us, zones, base)
             found.absent += [
                 {"state": "ineligible", "message": f"zone {zone} does not list image {term!r}"}
@@ -177,7 +179,9 @@ def _awaits_name(image: Image, base: BaseImage) -> bool:
 def _is_listed(view: View, image: Image, zones: Sequence[str]) -> bool:
     if "listed_in" not in image:
         return True
-    return any(zone in zones if zones else not queries.is_retired(view, zone) for zone in image["listed_in"])
+    if zones:
+        return any(zone in zones for zone in image["listed_in"])
+    return any(not queries.is_retired(view, zone) for zone in image["listed_in"])
 
 
 def _essentials(image: Image) -> BaseImage:
@@ -221,7 +225,8 @@ def _by_uuid(view: View, term: str) -> Image | None:
 
 
 def _newest(view: View, name: str) -> Image | None:
-    return next(iter(list_images(view, descending=True, limit=1, name=name)[0]), None)
+    images, _ = list_images(view, descending=True, limit=1, name=name)
+    return images[0] if images else None
 
 
 def _absent(term: str, image: Image | None) -> AbsentImage:

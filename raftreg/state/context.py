@@ -113,7 +113,8 @@ class Context:
         self._use(view)
         self.head = read_head(view)
         self.layout = layout_of(view, self.head)
-        self.refusing = self.is_pruned = False
+        self.refusing = False
+        self.is_pruned = False
         self.last_block: bytes | None = None
         self._epoch: Epoch | None = None
         self._jumped: int | None = None
@@ -124,7 +125,10 @@ class Context:
         self._relisted: dict[int, tuple[Image | None, Image | None]] = {}
 
     def _use(self, view: View) -> None:
-        self.view, self.get, self._put, self._delete = view, view.get, view.put, view.delete
+        self.view = view
+        self.get = view.get
+        self._put = view.put
+        self._delete = view.delete
 
     @property
     def time_us(self) -> int:
@@ -226,13 +230,17 @@ class Context:
         Don't modify either image afterwards: the listing indexes are written only by `close`.
         """
         earlier = self._relisted.get(number)
-        self._relisted[number] = before if earlier is None else earlier[0], after
-        had = before and before["locations"]
-        has = after and after["locations"]
-        if had != has:
-            for key in data_keys(before) if before and had else ():
+        before_entry = before if earlier is None else earlier[0]
+        self._relisted[number] = before_entry, after
+        old_locations = before["locations"] if before else None
+        new_locations = after["locations"] if after else None
+        if old_locations == new_locations:
+            return
+        if before and old_locations:
+            for key in data_keys(before):
                 self._delete(key)
-            for key in data_keys(after) if after and has else ():
+        if after and new_locations:
+            for key in data_keys(after):
                 self._put(key, b"")
 
     def _write_listings(self) -> None:
@@ -329,7 +337,8 @@ class Context:
         """Write a project, or delete its row if it owns nothing and has no quota."""
         key = project_key(row["project"])
         if row == new_project(row["project"]):
-            self.head.projects -= self.delete(key)
+            if self.delete(key):
+                self.head.projects -= 1
             return
         old = self.get(key)
         packed = pack(row)

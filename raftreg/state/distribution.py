@@ -58,7 +58,8 @@ def judge(
     if row is not None and not is_outdated:
         reported = dict.fromkeys(row["held"])
         for why, numbers in row["lacking"].items():
-            reported.update(dict.fromkeys(numbers, why if zone["live"] or why in LASTING else "zone_unreachable"))
+            reason: LackReason = why if zone["live"] or why in LASTING else "zone_unreachable"
+            reported.update(dict.fromkeys(numbers, reason))
     for image in images:
         if image.listed_in is not None and name not in image.listed_in:
             continue
@@ -122,17 +123,21 @@ class _Tally:
         for number, reason in judge(zone, row, epoch, self._selection.images.values()):
             image = self._images[number]
             image["zones"] += 1
-            self._count(image["lacking"].setdefault(reason, _no_zones()) if reason else image["held"], name)
-            if reason and number in replaced:
+            if not reason:
+                self._count(image["held"], name)
+                continue
+            self._count(image["lacking"].setdefault(reason, _no_zones()), name)
+            if number in replaced:
                 self._count(image["predecessor"], name)
-            if reason and number in verdicts:
+            if number in verdicts:
                 self._count(image["verdicts"].setdefault(verdicts[number], _no_zones()), name)
-            if reason and (reason != "superseded" or number in self._selection.required):
+            if reason != "superseded" or number in self._selection.required:
                 image["complete"] = False
                 faults.append(reason)
         if faults:
             self._lacking[name] = len(faults)
-        if row and row["prefetches"] and (owed := len(faults) - faults.count("not_configured")):
+        owed = len(faults) - faults.count("not_configured")
+        if row and row["prefetches"] and owed:
             self._owed[name] = owed
 
     def _count(self, zones: SomeZones, name: str) -> None:

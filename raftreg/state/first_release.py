@@ -46,7 +46,8 @@ def plain(command: Any) -> Any:
 def validate(command: Any) -> None:
     """Raise Invalid for a command that this release accepts, but the first release, 32406e3, refuses."""
     for inner in (command, *command.get("operations", ())):
-        if any("placed_by" in one for one in (*inner.get("locations", ()), *inner.get("add_locations", ()))):
+        locations = (*inner.get("locations", ()), *inner.get("add_locations", ()))
+        if any("placed_by" in location for location in locations):
             raise Invalid(
                 "a location has the unknown field 'placed_by'; known are zone, store, key, size, md5, sha512, status"
             )

@@ -125,7 +125,8 @@ class _History:
 
     def _append(self, act: Stored) -> None:
         key = act.user, act.certificate, act.act
-        self._kept[key] = self._kept.get(key, (0, 0))[0] + 1, len(self.acts)
+        count, _ = self._kept.get(key, (0, 0))
+        self._kept[key] = count + 1, len(self.acts)
         self.acts.append(act)
 
     def add(self, act: Stored) -> None:
@@ -154,8 +155,13 @@ class Keeper:
         read.
         """
         ctx = self._ctx
-        change = unpack_row(packed_change) if ctx.head.level >= LEVEL else None
-        if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
+        if ctx.head.level < LEVEL:
+            return 0
+        change = unpack_row(packed_change)
+        if change is None or change["kind"] != "image":
+            return 0
+        acts = acts_of(change)
+        if not acts:
             return 0
         number = change["number"]
         size = 0
@@ -208,6 +214,8 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
             following = int.from_bytes(key[len(CHANGES) :], "big") - 1
             break
         size += len(packed)
-        if packed.find(name, 0, _HEAD_BYTES) >= 0 and (change := unpack(packed))["kind"] == "image":
-            acts += acts_of(change) if change["number"] == image["number"] else []
+        if packed.find(name, 0, _HEAD_BYTES) >= 0:
+            change = unpack(packed)
+            if change["kind"] == "image" and change["number"] == image["number"]:
+                acts += acts_of(change)
     return [cast(Act, act._asdict()) for act in acts], following

@@ -28,7 +28,8 @@ def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
     """Replace a zone's stored report of the base images that it has and lacks."""
     require_zone(ctx, command["zone"])
     row: Row = {**command["holdings"], "epoch": ctx.epoch()["epoch"]}
-    if is_changed := row != read(ctx.view, command["zone"]):
+    is_changed = row != read(ctx.view, command["zone"])
+    if is_changed:
         ctx.put(holdings_key(command["zone"]), pack(row))
     return {"changed": is_changed, "revision": ctx.head.revision}
 

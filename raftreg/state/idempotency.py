@@ -74,9 +74,12 @@ def _names(ctx: Context, command: Command) -> list[bytes]:
     """
     actor: Actor = command.get("actor") or {}
     # The scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes.
-    (scope, earlier), key = _scopes(*map(actor.get, SCOPE)), command["key"].encode()
+    scope, earlier = _scopes(*map(actor.get, SCOPE))
+    key = command["key"].encode()
     was_under_way = actor and "certificate" not in actor and ctx.head.rules is Rules.LATER
-    return [earlier + key] if ctx.head.is_first_release or was_under_way else [scope + key, earlier + key]
+    if ctx.head.is_first_release or was_under_way:
+        return [earlier + key]
+    return [scope + key, earlier + key]
 
 
 @lru_cache(maxsize=1024)

@@ -88,7 +88,7 @@ def compact_row(image: Image) -> bytes:
     locations = []
     for at in image["locations"]:
         fields: list[object] = [at["zone"], short(at["store"]), short_digits(at["key"])]
-        rest = len(at) > len(_LOCATION_FIELDS) and _others(at, _LOCATION_FIELDS)
+        rest = _others(at, _LOCATION_FIELDS) if len(at) > len(_LOCATION_FIELDS) else False
         if (at["size"], at["md5"], at["sha512"], at["status"]) != (size, md5, hashed, "active"):
             fields += rest, at["size"], short(at["md5"]), short(at["sha512"]), short(at["status"])
         elif rest:
@@ -126,7 +126,7 @@ def compact_row(image: Image) -> bytes:
             image["members"],
             uploaded,
             {short(name): version for name, version in versions.items()} if versions else {},
-            len(image) > len(_POSITIONAL) and _others(image, _POSITIONAL),
+            _others(image, _POSITIONAL) if len(image) > len(_POSITIONAL) else False,
         )
     )
 
@@ -202,17 +202,33 @@ def unpack_image(row: bytes) -> Image:
     if uploaded:
         versions = {**_uploaded_at(uploaded), **versions}
     image = _BLANK.copy()  # a dict literal of this size would be resized twice
-    image["number"], image["uuid"], image["version"] = number, uuid_text(uuid), version
-    image["revision"], image["home_zone"], image["owner"] = revision, home_zone, spelled(owner)
-    image["name"], image["status"], image["visibility"] = name, spelled(status), spelled(visibility)
-    image["disk_format"], image["container_format"] = spelled(disk_format), spelled(container_format)
-    image["min_disk"], image["min_ram"] = min_disk, min_ram
-    image["size"], image["virtual_size"] = size, virtual_size
-    image["checksum"], image["os_hash_algo"], image["os_hash_value"] = md5, spelled(algorithm), hashed
-    image["protected"], image["os_hidden"] = protected, hidden
-    image["created_at"], image["updated_at"] = created_at, created_at + updated_after
-    image["tags"], image["properties"], image["locations"] = tags, properties, locations
-    image["members"], image["attribute_versions"] = members, versions
+    image["number"] = number
+    image["uuid"] = uuid_text(uuid)
+    image["version"] = version
+    image["revision"] = revision
+    image["home_zone"] = home_zone
+    image["owner"] = spelled(owner)
+    image["name"] = name
+    image["status"] = spelled(status)
+    image["visibility"] = spelled(visibility)
+    image["disk_format"] = spelled(disk_format)
+    image["container_format"] = spelled(container_format)
+    image["min_disk"] = min_disk
+    image["min_ram"] = min_ram
+    image["size"] = size
+    image["virtual_size"] = virtual_size
+    image["checksum"] = md5
+    image["os_hash_algo"] = spelled(algorithm)
+    image["os_hash_value"] = hashed
+    image["protected"] = protected
+    image["os_hidden"] = hidden
+    image["created_at"] = created_at
+    image["updated_at"] = created_at + updated_after
+    image["tags"] = tags
+    image["properties"] = properties
+    image["locations"] = locations
+    image["members"] = members
+    image["attribute_versions"] = versions
     if optional:
         image.update(optional)
     return image
@@ -240,7 +256,8 @@ def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
     created_at = fields[21]
     names = fields[24]
     values = fields[25]
-    return created_at, values[names.index(_USER_ID)] if _USER_ID in names else None, owner, home_zone
+    user_id = values[names.index(_USER_ID)] if _USER_ID in names else None
+    return created_at, user_id, owner, home_zone
 
 
 def history_in(row: bytes) -> bytes:

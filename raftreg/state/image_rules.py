@@ -81,10 +81,22 @@ ATTRIBUTES: Mapping[str, Check] = {
 """The core attributes that clients set, each with the validator of its value."""
 
 DEFAULTS: Attributes = {
-    "owner": None, "name": None, "status": "queued", "visibility": "shared", "disk_format": None,
-    "container_format": None, "min_disk": 0, "min_ram": 0, "size": None, "virtual_size": None, "checksum": None,
-    "os_hash_algo": None, "os_hash_value": None, "protected": False, "os_hidden": False,
-}  # fmt: skip
+    "owner": None,
+    "name": None,
+    "status": "queued",
+    "visibility": "shared",
+    "disk_format": None,
+    "container_format": None,
+    "min_disk": 0,
+    "min_ram": 0,
+    "size": None,
+    "virtual_size": None,
+    "checksum": None,
+    "os_hash_algo": None,
+    "os_hash_value": None,
+    "protected": False,
+    "os_hidden": False,
+}
 
 PROPERTY_PREFIX = "properties."
 MEMBER_PREFIX = "members."
@@ -250,22 +262,22 @@ class ImageRules:
 
 
 NARROW = ImageRules(
-    PROPERTIES_MAX,
-    METADATA_BYTES_MAX,
-    IMAGE_BYTES_MAX,
-    ATTRIBUTES,
-    text(TAG_CHARS_MAX, empty=False),
-    text(METADATA_BYTES_MAX),
+    items_max=PROPERTIES_MAX,
+    metadata_bytes_max=METADATA_BYTES_MAX,
+    image_bytes_max=IMAGE_BYTES_MAX,
+    attributes=ATTRIBUTES,
+    label=text(TAG_CHARS_MAX, empty=False),
+    value=text(METADATA_BYTES_MAX),
     has_listed_in=False,
 )
 _any_short = text(NAME_CHARS_MAX, nul=True)
 WIDE = ImageRules(
-    1024,
-    256 * 1024,
-    512 * 1024,
-    {**ATTRIBUTES, "name": or_null(_any_short)},
-    _any_short,
-    text(256 * 1024, nul=True),
+    items_max=1024,
+    metadata_bytes_max=256 * 1024,
+    image_bytes_max=512 * 1024,
+    attributes={**ATTRIBUTES, "name": or_null(_any_short)},
+    label=_any_short,
+    value=text(256 * 1024, nul=True),
     has_listed_in=True,
 )
 """The image limits from `WIDE_LEVEL` on, which admit what Glance accepts. The largest image fills half a log entry."""

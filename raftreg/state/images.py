@@ -135,9 +135,11 @@ def save_new(
         claim(ctx, command, number, session)
     image["number"] = ctx.head.next_id if number is None else number
     packed = packed_row(ctx, image)
-    number = ctx.issue(1) if number is None else number
+    if number is None:
+        number = ctx.issue(1)
     ctx.next_revision()
-    if (level := ctx.head.format) >= image_rows.LEVEL:
+    level = ctx.head.format
+    if level >= image_rows.LEVEL:
         ctx.insert(image_key(number), compact_row(image))
         ctx.reindex(number, None, image)
     else:
@@ -157,7 +159,8 @@ def save_new(
 
 def _plan(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
     """Set the fields that the registry derives for an image before it is stored: `replication` and `backup_of`."""
-    replication.plan(ctx, before, image, command.get("undeleted") if command["op"] == "update_image" else None)
+    undeleted = command.get("undeleted") if command["op"] == "update_image" else None
+    replication.plan(ctx, before, image, undeleted)
     if ctx.head.format >= backups.LEVEL:
         backups.stamp(ctx, before, image, command.get("actor") or {})
 
@@ -183,7 +186,10 @@ def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes
     if ctx.head.is_first_release:
         return packed
     most = rules_at(ctx.head.level).image_bytes_max
-    while len(packed) > most and (listed := len(image["attribute_versions"].keys() - {OTHERS})):
+    while len(packed) > most:
+        listed = len(image["attribute_versions"].keys() - {OTHERS})
+        if not listed:
+            break
         _merge_attribute_versions(image, kept=listed // 2)
         packed = pack(image)
     if len(packed) > most and (before is None or _content_bytes(image) > _content_bytes(before)):
@@ -204,9 +210,13 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
     now = ctx.head.time_us
     # A gateway that was disconnected sends the time at which it acknowledged the create; it is never in the future.
     image["created_at"] = image["updated_at"] = min(command.get("created_at", now), now)
-    image["uuid"], image["home_zone"] = command["uuid"], home_zone
-    image["tags"], image["properties"] = command.get("tags") or [], command.get("properties") or {}
-    image["locations"], image["members"], image["attribute_versions"] = [], {}, {}
+    image["uuid"] = command["uuid"]
+    image["home_zone"] = home_zone
+    image["tags"] = command.get("tags") or []
+    image["properties"] = command.get("properties") or {}
+    image["locations"] = []
+    image["members"] = {}
+    image["attribute_versions"] = {}
     if command.get("created_at", now) > now:
         backups.keep_order(ctx, image, command["created_at"])
     return image  # type: ignore[no-any-return]
@@ -264,7 +274,9 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
 
 def _refuse_archived(ctx: Context, ref: ImageRef, number: int) -> None:
     remains = archived.by_uuid(ctx.view, ref["uuid"]) if "uuid" in ref else None
-    if remains := remains or archived.find(ctx.view, {"number": number}):
+    if remains is None:
+        remains = archived.find(ctx.view, {"number": number})
+    if remains is not None:
         _require_same(remains._asdict(), ref)
         raise Refused("image_deleted", f"the image with {_named(ref)} was deleted", **remains._asdict(), version=None)
 
@@ -377,13 +389,15 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     check_home_zone(ctx, command, image)
     wanted = dict(command.get("set") or {})
     unset = command.get("unset") or []
-    if (base_version := command.get("base_version")) is not None and base_version < image["version"]:
+    base_version = command.get("base_version")
+    if base_version is not None and base_version < image["version"]:
         members = [MEMBER_PREFIX + project for project in command.get("set_members") or ()]
         own_versions = {version for number, version in own_changes if number == image["number"]}
         _check_conflicts(image, wanted, [*unset, *members], base_version, own_versions)
     before = image
     image = before.copy()
-    image["properties"], image["members"] = before["properties"].copy(), before["members"].copy()
+    image["properties"] = before["properties"].copy()
+    image["members"] = before["members"].copy()
     image["attribute_versions"] = before["attribute_versions"].copy()
     if "listed_in" in wanted:
         _list_in(ctx, image, wanted.pop("listed_in"))
@@ -479,7 +493,8 @@ def save_changed(
     if ctx.layout is PLAIN:
         _reindex_plain(ctx, before, image, changed)
     seen_by = audience(before, ctx.head.level)
-    _record(ctx, command, image, new, changed, None if seen_by == audience(image, ctx.head.level) else seen_by)
+    has_same_audience = seen_by == audience(image, ctx.head.level)
+    _record(ctx, command, image, new, changed, None if has_same_audience else seen_by)
 
 
 def _check_conflicts(
@@ -525,7 +540,12 @@ def _set(image: Image, wanted: dict[str, Any]) -> list[str]:
     changed = []
     attributes = cast("dict[str, Any]", image)
     for name, value in wanted.items():
-        target, key = (image["properties"], name[len(PROPERTY_PREFIX) :]) if "." in name else (attributes, name)
+        if "." in name:
+            target = image["properties"]
+            key = name[len(PROPERTY_PREFIX) :]
+        else:
+            target = attributes
+            key = name
         if key not in target or target[key] != value:
             target[key] = value
             changed.append(name)
@@ -650,7 +670,9 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
     number = image["number"]
     remove(ctx, image)
-    is_rotated = ctx.head.format >= backups.LEVEL and servers.deleted(ctx, command, image)
+    is_rotated = False
+    if ctx.head.format >= backups.LEVEL:
+        is_rotated = servers.deleted(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))

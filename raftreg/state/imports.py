@@ -254,7 +254,8 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     differs = _differences(before, record)
     hashes = list(_hashes(before, record))
     wrong: list[str] = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
-    wrong += [] if all(hashes) else ["hash"]
+    if not all(hashes):
+        wrong.append("hash")
     is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
     if wrong or not (exists or is_proven or _is_of_one_glance(ctx, command, before, record)):
         why = f"another {' and '.join(wrong)}" if wrong else "no hash shows that both have the same data"
@@ -278,7 +279,9 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     is_first = "without_data" in before and image["locations"] and "outlives_import" not in image
     if is_first and ctx.head.level >= places.LEVEL and before["created_at"] == record["created_at"]:
         image["home_zone"] = zone  # otherwise its only data would count as a copy in another zone
-    return _Plan("merged" if is_new else "unchanged" if image == before else "updated", before, image, differs)
+    if is_new:
+        return _Plan("merged", before, image, differs)
+    return _Plan("unchanged" if image == before else "updated", before, image, differs)
 
 
 def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record: Image) -> bool:
@@ -287,7 +290,8 @@ def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record:
     They do if a zone has imported an identical record, or if creation time and status match and the image already has
     all of the record's data. Below `places.LEVEL`, the result is always False.
     """
-    is_same = (before["created_at"], before["status"]) == (record["created_at"], record["status"]) and all(
+    is_alike = (before["created_at"], before["status"]) == (record["created_at"], record["status"])
+    is_same = is_alike and all(
         any(at["key"] == new["key"] or places.is_same_object(ctx.view, at, new) for at in before["locations"])
         for new in command["image"].get("locations", ())
     )
@@ -456,7 +460,8 @@ def _without_part(view: View, before: Image, zone: str) -> Image:
         image["listed_in"] = others
     if image["home_zone"] == zone:
         heirs = [*image.get("imported", ()), *(location["zone"] for location in ordinary)]
-        image["home_zone"] = next((one for one in heirs if one and one != zone and not is_retired(view, one)), zone)
+        eligible = (heir for heir in heirs if heir and heir != zone and not is_retired(view, heir))
+        image["home_zone"] = next(eligible, zone)
     return image
 
 
@@ -470,9 +475,8 @@ def _withdraw_deleted(ctx: Context, command: WithdrawImport, tombstone: Tombston
     ctx.delete(tombstone_key(tombstone["number"]))
     ctx.delete(ended_history_key(tombstone["revision"]))
     ctx.head.tombstones -= 1
-    _forget(
-        ctx, command, tombstone, {"owner": tombstone["owner"], "visibility": tombstone["visibility"], "members": []}
-    )
+    seen_by: Audience = {"owner": tombstone["owner"], "visibility": tombstone["visibility"], "members": []}
+    _forget(ctx, command, tombstone, seen_by)
 
 
 def _forget(ctx: Context, command: WithdrawImport, row: Image | Tombstone, seen_by: Audience) -> None:
@@ -502,15 +506,18 @@ def unfinished(
         row = unpack_image(packed) if live else unpack(packed)
         size += len(packed)
         marks: Any = row.get("imported" if live else "marks", {})
-        page.append(
-            {
-                "uuid": row["uuid"],
-                "number": row["number"],
-                "mark": marks.get(zone),
-                "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
-                "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
-            }
-        )
+        item: UnfinishedImport = {
+            "uuid": row["uuid"],
+            "number": row["number"],
+            "mark": marks.get(zone),
+            "state": "imported",
+            "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
+        }
+        if not live:
+            item["state"] = "deleted"
+        elif "changed_here" in row:
+            item["state"] = "changed"
         if "exported" in row and row["home_zone"] == zone:
-            page[-1]["exported"] = True
+            item["exported"] = True
+        page.append(item)
     return page, None

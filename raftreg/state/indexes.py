@@ -133,7 +133,9 @@ def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[byte
     The keys of `data_keys` are left out: apply reads these, so `Context.reindex` writes them at once.
     """
     if before is None or after is None:
-        return _listing_keys(before) if before else (), _listing_keys(after) if after else ()
+        lost = _listing_keys(before) if before else ()
+        gained = _listing_keys(after) if after else ()
+        return lost, gained
     # Tags and members can have thousands of keys.
     of_values = _sources(before) != _sources(after) or before.get("listed_in") != after.get("listed_in")
     old = set(_listing_keys(before, of_values))
@@ -255,11 +257,13 @@ class _Compact(Layout):
         if sort not in _KIND and (index.scope, sort) != ("visibility", "created_at"):
             return super().runs(view, index, equal)
         wanted = {name: equal[name] for name in _KIND if name in equal}.items()
-        return [
-            Run(prefix, text_sort_value(kind[sort]) if sort in kind and sort not in equal else b"")
-            for prefix in self._kinds(view)
-            if wanted <= (kind := _kind_of(prefix)).items()
-        ]
+        runs: list[Run] = []
+        for prefix in self._kinds(view):
+            kind = _kind_of(prefix)
+            if wanted <= kind.items():
+                lead = text_sort_value(kind[sort]) if sort in kind and sort not in equal else b""
+                runs += [Run(prefix, lead)]
+        return runs
 
     def _kinds(self, view: View) -> Iterator[bytes]:
         """Yield the index prefix of each combination of status, visibility and both formats that is in use.

@@ -24,13 +24,17 @@ def read(view: View, number: int) -> tuple[Acts, int]:
     own = view.get(history_key(number))
     if own is not None:
         return unpack(own), len(own)
-    return (in_row(row), len(row)) if row is not None and is_compact(row) else ([], 0)
+    if row is not None and is_compact(row):
+        return in_row(row), len(row)
+    return [], 0
 
 
 def write(ctx: Context, number: int, acts: Acts) -> None:
     """Replace the stored history of an image. A history that has outgrown the image's row keeps a row of its own."""
     key = image_key(number)
-    if ctx.get(history_key(number)) is None and (row := ctx.get(key)) is not None and is_compact(row):
+    has_own_row = ctx.get(history_key(number)) is not None
+    row = None if has_own_row else ctx.get(key)
+    if row is not None and is_compact(row):
         history = _packed_for(row, acts)
         ctx.replace(key, row, with_history(row, history))
         if history:
@@ -48,8 +52,10 @@ def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
     """Return an image's `new` row with the history of its `old` row. A history that no longer fits gets its own row."""
     if not (history := history_in(old)):
         return new
-    if origin_in(old) != origin_in(new) and not (history := _packed_for(new, in_row(old))):
-        move_out(ctx, number, old)
+    if origin_in(old) != origin_in(new):
+        history = _packed_for(new, in_row(old))
+        if not history:
+            move_out(ctx, number, old)
     return with_history(new, history)
 
 
@@ -66,7 +72,7 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
     are omitted.
     """
     found = []
-    (last_revision, last_time, last) = _before_first(row)
+    last_revision, last_time, last = _before_first(row)
     for revision, time, act, detail, user, project, zone, certificate, request, more, until in acts:
         rest = (short(user), short(project), zone, certificate, more, until)
         count = 0 if rest == last else len(rest)
@@ -86,10 +92,10 @@ def in_row(row: bytes) -> Acts:
     if not (packed := history_in(row)):
         return []
     acts = []
-    (revision, time, last) = _before_first(row)
+    revision, time, last = _before_first(row)
     for revisions, passed, act, detail, request, *rest in unpack(packed):
-        revision = revision + revisions
-        time = time + passed
+        revision += revisions
+        time += passed
         last = (*rest, *last[len(rest) :])
         user, project, zone, certificate, more, until = last
         who = (spelled(user), spelled(project), zone, certificate, spelled(request))

@@ -24,7 +24,12 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
         raise Refused("invalid", f"the image has no data under key {key}")
     locations.check_right((command.get("actor") or {}).get("zone"), old, "changed")
     known = locations.sha512_of(before)
-    is_same = known == sha512 if known else before["os_hash_value"] or (before["checksum"] or md5) == md5
+    if known:
+        is_same = known == sha512
+    elif before["os_hash_value"]:  # of another algorithm, so it can't be compared
+        is_same = True
+    else:
+        is_same = not before["checksum"] or before["checksum"] == md5
     if not is_same:
         raise Refused("data_already_there", f"the data under key {key} have other hashes than the image", key=key)
     new: Location = {**old, "md5": old["md5"] or md5, "sha512": sha512}
@@ -35,7 +40,8 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
         "locations": [new if at is old else at for at in before["locations"]],
     }
     if not image["os_hash_value"]:
-        image["os_hash_algo"], image["os_hash_value"] = "sha512", sha512
+        image["os_hash_algo"] = "sha512"
+        image["os_hash_value"] = sha512
     return image, [name for name in (*_ATTRIBUTES, "locations") if image.get(name) != before.get(name)]
 
 
@@ -46,6 +52,9 @@ def _measured(command: UpdateImage) -> tuple[str, str, str]:
     """
     given = command.get("add_locations") or ()
     has_more = any(command.get(name) for name in _OTHER_CHANGES) or (command.get("set") or {}).keys() - _ATTRIBUTES
-    if len(given) == 1 and not has_more and (md5 := given[0].get("md5")) and (sha512 := given[0].get("sha512")):
-        return given[0]["key"], md5, sha512
+    if len(given) == 1 and not has_more:
+        md5 = given[0].get("md5")
+        sha512 = given[0].get("sha512")
+        if md5 and sha512:
+            return given[0]["key"], md5, sha512
     raise Refused("invalid", "an update with late_hashes has one location with md5 and sha512, and no other change")

@@ -96,7 +96,9 @@ class _Path:
     def range(self, marker: bytes | None, descending: bool) -> tuple[bytes, bytes]:
         if marker is None:
             return self.start, self.end
-        return (self.start, min(self.end, marker)) if descending else (max(self.start, marker + b"\x00"), self.end)
+        if descending:
+            return self.start, min(self.end, marker)
+        return max(self.start, marker + b"\x00"), self.end
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,9 +252,13 @@ def _page_of(
     images.sort(key=path.place, reverse=descending)
     if after is not None:
         place = path.place(after)
-        images = [image for image in images if (path.place(image) < place if descending else path.place(image) > place)]
+        if descending:
+            images = [image for image in images if path.place(image) < place]
+        else:
+            images = [image for image in images if path.place(image) > place]
     page = images[:limit]
-    return page, page[-1]["number"] if len(images) > limit else None
+    next_marker = page[-1]["number"] if len(images) > limit else None
+    return page, next_marker
 
 
 # -- paths --------------------------------------------------------------------------------------------------------
@@ -282,7 +288,9 @@ def _bounds(layout: Layout, wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
     if (least, most) == (None, None):
         return b"", b"\xff"
     encode = layout.sorts[sort]
-    return encode(least or 0), b"\xff" if most is None else encode(most) + b"\xff"
+    start = encode(least or 0)
+    end = b"\xff" if most is None else encode(most) + b"\xff"
+    return start, end
 
 
 # -- filters ------------------------------------------------------------------------------------------------------

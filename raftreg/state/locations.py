@@ -81,11 +81,15 @@ def check_last_copy(before: Image, image: Image) -> None:
     """Refuse to remove the last copy. Two zones may each remove theirs without knowing of the other's removal."""
     if image["status"] not in _WITH_DATA:
         return
-    had, has = ([at for at in version["locations"] if at["status"] == "active"] for version in (before, image))
-    if had and not has:
+    old_copies = [location for location in before["locations"] if location["status"] == "active"]
+    new_copies = [location for location in image["locations"] if location["status"] == "active"]
+    if old_copies and not new_copies:
         raise Refused("last_copy", "that is the last copy of the data which can be read; delete the image instead")
-    stays = [any("prefetched" not in at or at["zone"] == image["home_zone"] for at in copies) for copies in (had, has)]
-    if stays == [True, False]:
+
+    def has_permanent(copies: list[Location]) -> bool:
+        return any("prefetched" not in copy or copy["zone"] == image["home_zone"] for copy in copies)
+
+    if has_permanent(old_copies) and not has_permanent(new_copies):
         raise Refused(
             "last_copy",
             "all other copies are prefetched, and zones drop those when they need space; copy the image to another "

@@ -210,7 +210,8 @@ def _block_around(ctx: Context, number: int) -> Block | None:
         if block["first"] <= number <= block["last"]:
             return block
     for key, value in ctx.view.scan(BLOCKS, block_key(number + 1), reverse=True):
-        ctx.last_block, block = key, _shared_block(value)
+        ctx.last_block = key
+        block = _shared_block(value)
         return block if block["last"] >= number else None
     return None
 

@@ -45,7 +45,9 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
         _add_to(ctx, command, image, offered)
     elif number is not None:
         _retain(ctx, command["zone"], offered | {"number": number}, tombstone)
-    return {"number": number or _register(ctx, command, offered), "revision": ctx.head.revision}
+    if not number:
+        number = _register(ctx, command, offered)
+    return {"number": number, "revision": ctx.head.revision}
 
 
 def _image_of(command: OfferCopy) -> Image:
@@ -73,7 +75,8 @@ def _image_of(command: OfferCopy) -> Image:
     if image["status"] not in _WITH_DATA or {at["zone"] for at in image["locations"]} != {zone}:
         raise Refused("forbidden", f"zone {zone} can offer only an image with data, and only its own copies of them")
     if "replica" in command:
-        replica = Replica(keep_s=keep_s) if (keep_s := command["replica"]["keep_s"]) else Replica()
+        keep_s = command["replica"]["keep_s"]
+        replica = Replica(keep_s=keep_s) if keep_s else Replica()
         image["replication"] = {"rules": {}, "zones": {zone: replica}, "origin": command["replica"]["origin"]}
     if "backup_of" in command:
         image["backup_of"] = command["backup_of"]
@@ -113,7 +116,8 @@ def _register(ctx: Context, command: OfferCopy, offered: Image) -> int:
     if listed_in := command.get("listed_in"):
         image["listed_in"] = [name for name in listed_in if get_zone(ctx.view, name)] or [zone]
     is_deleted = command.get("deleted", False)
-    image["protected"] &= not is_deleted
+    if is_deleted:
+        image["protected"] = False
     is_free = numbers.was_lost(ctx, command["number"], command["home"])
     images.save_new(ctx, command, image, command["number"] if is_free else None, like=offered)
     if is_deleted:

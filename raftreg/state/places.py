@@ -33,7 +33,8 @@ def places_of(view: View, zone: str | None) -> Places:
 
 def unless_retired(view: View, zone: str) -> Places:
     """Return the storage IDs of each data store of a zone. A retired zone can't be lost again, and has none."""
-    return places if (places := places_of(view, zone)) and not is_retired(view, zone) else {}
+    places = places_of(view, zone)
+    return places if places and not is_retired(view, zone) else {}
 
 
 def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int) -> Places:
@@ -45,7 +46,8 @@ def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int)
     new: Places = {
         store: {"ids": ids or old.get(store, _UNKNOWN)["ids"], "is_used": True} for store, ids in reported.items()
     }
-    for store in [store for store in old if store not in new][: stores_max - len(new)]:
+    unused = [store for store in old if store not in new]
+    for store in unused[: stores_max - len(new)]:
         new[store] = {"ids": old[store]["ids"], "is_used": False}
     return new
 
@@ -107,7 +109,8 @@ def without_twins(view: View, new: Iterable[NewLocation], present: list[Location
     """
     kept: list[NewLocation] = []
     for at in new:
-        kept += [] if twin_of(view, at, (*present, *kept)) else [at]
+        if not twin_of(view, at, (*present, *kept)):
+            kept.append(at)
     return kept
 
 
@@ -146,4 +149,8 @@ def _may_be_one(view: View, first: Location, second: Location) -> bool:
 def is_beyond(view: View, image: Image, zone: str | None) -> bool:
     """Return whether the image has a location that is not known to be in storage which `zone` uses."""
     own = [] if zone is None or is_retired(view, zone) else places_of(view, zone).values()
-    return any(not any(one["is_used"] and _is_one(one, _place(view, at)) for one in own) for at in image["locations"])
+    for location in image["locations"]:
+        is_in_own_storage = any(place["is_used"] and _is_one(place, _place(view, location)) for place in own)
+        if not is_in_own_storage:
+            return True
+    return False

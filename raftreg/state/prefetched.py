@@ -24,7 +24,10 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     new = None if given is None else _checked(ctx, before, zone, given)
     if new == old or (old is None and not _takes_another(before, zone)):
         return {"changed": False, "revision": ctx.head.revision}
-    replaced = [new if at is old else at for at in before["locations"]] if old else [*before["locations"], new]
+    if old:
+        replaced = [new if location is old else location for location in before["locations"]]
+    else:
+        replaced = [*before["locations"], new]
     image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
     image["locations"] = [at for at in replaced if at is not None]
     if not image["locations"]:

@@ -21,13 +21,16 @@ def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota
     None means that the image does not exist. Pass each row to `Context.charge`. Raises Refused with `quota_exceeded` if
     the usage would rise above the quota; without `by_quota`, only above SUM_MAX.
     """
-    old = _owned(before)
-    new = _owned(after)
-    if old == new:
+    old_owner, old_bytes = _owned(before)
+    new_owner, new_bytes = _owned(after)
+    if old_owner != new_owner:
+        deltas = [(old_owner, -1, -old_bytes), (new_owner, 1, new_bytes)]
+    elif old_bytes != new_bytes:
+        deltas = [(new_owner, 0, new_bytes - old_bytes)]
+    else:
         return []
-    shares = ((new[0], 0, new[1] - old[1]),) if old[0] == new[0] else ((old[0], -1, -old[1]), (new[0], 1, new[1]))
     rows = []
-    for project, images, size in shares:
+    for project, images, size in deltas:
         if project is not None:
             row = ctx.project(project).copy()
             if images:
@@ -42,7 +45,8 @@ def _owned(image: Image | None) -> tuple[str | None, int]:
     """Return the image's owner, if it has one, and the bytes that count towards the owner's quota."""
     if image is None:
         return None, 0
-    return image["owner"], charged_copies(image) * image["size"] if image["size"] else 0
+    charged_bytes = charged_copies(image) * image["size"] if image["size"] else 0
+    return image["owner"], charged_bytes
 
 
 def charged_copies(image: Image) -> int:

@@ -101,7 +101,12 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
 
 def awaited(view: View, tombstone: Tombstone) -> list[str]:
     """Return the registered, unretired zones that have yet to confirm that they removed a deleted image's data."""
-    return [name for name in tombstone["holders"] if (row := view.get(zone_key(name))) and "retired" not in unpack(row)]
+    names = []
+    for name in tombstone["holders"]:
+        row = view.get(zone_key(name))
+        if row and "retired" not in unpack(row):
+            names += [name]
+    return names
 
 
 def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
@@ -110,8 +115,10 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
     It is `unknown` if number and UUID belong to different images, too.
     """
     found = get_image(view, {"number": ref["number"]})
-    if found is None and (remains := archived.find(view, ref)) and remains.revision:
-        return {"fate": "deleted", "revision": remains.revision}
+    if found is None:
+        remains = archived.find(view, ref)
+        if remains and remains.revision:
+            return {"fate": "deleted", "revision": remains.revision}
     if found is None or found["uuid"] != ref["uuid"]:
         return {"fate": "unknown"}
     if "deleted" not in found:

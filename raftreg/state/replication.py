@@ -101,12 +101,17 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
             zones, is_complete = _place(ctx, rule, image, new["zones"], origin if has_servers else None)
             for zone in zones:
                 stores.setdefault(zone, []).append(rule.get("store"))
-            since = image["created_at"] if is_new and not undeleted else old and old["rules"].get(name)
+            since: int | None = None
+            if is_new and not undeleted:
+                since = image["created_at"]
+            elif old:
+                since = old["rules"].get(name)
             new["rules"][name] = None if is_complete else since or ctx.time_us
     # A copy outlives its rule. It keeps its retention period, and still costs no quota.
-    for zone, replica in () if old is None else old["zones"].items():
-        if any(at["zone"] == zone for at in image["locations"]):
-            _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
+    if old is not None:
+        for zone, replica in old["zones"].items():
+            if any(at["zone"] == zone for at in image["locations"]):
+                _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
     if origin != image["home_zone"]:
         new["origin"] = origin
     image.pop("replication", None)
@@ -167,8 +172,13 @@ def _place(
             holders[at["zone"]] = holders.get(at["zone"]) or (at["status"] == "active" and at in counted)
     wanted = rule.get("copies") or len(rule["to_zones"])
     has_moved = origin not in (None, home)
-    back = [origin] if origin and has_moved and (row := get_zone(view, origin)) and "retired" not in row else []
-    zones = list(islice(_once(_candidates(view, rule, image, holders, [*back, *replicas])), wanted))
+    back = []
+    if origin and has_moved:
+        row = get_zone(view, origin)
+        if row and "retired" not in row:
+            back = [origin]
+    candidates = _candidates(view, rule, image, holders, [*back, *replicas])
+    zones = list(islice(_once(candidates), wanted))
     for zone in back:
         replicas.setdefault(zone, {})
     for zone in zones:
@@ -179,7 +189,8 @@ def _place(
                 replica.setdefault("store", rule["store"])
             _keep_at_least(replica, rule.get("keep_s", 0))
     is_alone = has_moved and zones == [home] and not back
-    return zones, len(zones) == wanted and all(map(holders.get, (*zones, *back))) and not is_alone
+    is_satisfied = len(zones) == wanted and all(map(holders.get, (*zones, *back))) and not is_alone
+    return zones, is_satisfied
 
 
 def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], planned: list[str]) -> Iterator[str]:
@@ -189,7 +200,11 @@ def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], 
     unreachable is not replaced.
     """
     home = image["home_zone"]
-    named = [found for zone in rule.get("to_zones", ()) if (found := heir(view, zone)) == zone or found != home]
+    named = []
+    for zone in rule.get("to_zones", ()):
+        successor = heir(view, zone)
+        if successor == zone or successor != home:
+            named += [successor]
     if "copies" not in rule:
         yield from named
         return
@@ -240,7 +255,10 @@ def zone_changed(ctx: Context, zone: Zone) -> None:
     """
     rules = rules_of(ctx.view).values()
     most = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
-    if rules and ("retired" in zone or 0 < len(list(islice(_ring(ctx.view, ""), most + 1))) <= most):
+    if not rules:
+        return
+    serving = islice(_ring(ctx.view, ""), most + 1)
+    if "retired" in zone or 0 < len(list(serving)) <= most:
         begin_pass(ctx)
 
 
@@ -356,7 +374,7 @@ def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[
             return images, last
         row = view.get(image_key(int.from_bytes(place[8:], "big"))) or b""
         images.append(unpack_image(row))
-        size = size + len(row)
+        size += len(row)
         last = place
     return images, None
 

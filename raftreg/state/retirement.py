@@ -69,7 +69,8 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
             zone=zone["zone"],
         )
     if zone["live"]:
-        zone["live"], zone["since"] = False, ctx.time_us
+        zone["live"] = False
+        zone["since"] = ctx.time_us
     zone["endpoint"] = None
     zone["gateways"] = {name: {"endpoint": None} for name in zone["gateways"]}
     zone["retired"] = {"at": ctx.time_us, "new_home": command["new_home"], "next_number": 1}
@@ -136,10 +137,10 @@ def _lacks_data(view: View, image: Image) -> bool:
 
     A copy in an unreachable zone still counts, since that zone may recover.
     """
+    if image["status"] not in ("active", "deactivated"):
+        return False
     zones = (location["zone"] for location in image["locations"] if location["status"] == "active")
-    return image["status"] in ("active", "deactivated") and all(
-        zone is not None and is_retired(view, zone) for zone in zones
-    )
+    return all(zone is not None and is_retired(view, zone) for zone in zones)
 
 
 def report(view: View, name: str, new_home: str, number: int) -> RetirementReport:
@@ -155,7 +156,8 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
     for packed in rows:
         before = unpack_image(packed)
         image, changed = _without(view, before, name, new_home)
-        rehomed += "home_zone" in changed
+        if "home_zone" in changed:
+            rehomed += 1
         copies_removed += len(before["locations"]) - len(image["locations"])
         if image.get("lost_with") == name and _lacks_data(view, image):
             lost.append(

@@ -39,7 +39,9 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     ctx.put(REVOCATIONS, pack([known[key] for key in sorted(known)]))
     ctx.next_revision()
     ctx.record("revocation", command, {"role": role, "name": name})
-    fenced = role == "gateway" and _shut_out(ctx, command)
+    fenced = False
+    if role == "gateway":
+        fenced = _shut_out(ctx, command)
     return {"revocation": revocation, "fenced": fenced, "revision": ctx.head.revision}
 
 

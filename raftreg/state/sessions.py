@@ -74,7 +74,9 @@ def open_session(ctx: Context, command: OpenSession) -> SessionOpened:
     highest = command.get("highest_number", 0)
     if older_epoch:
         check_floor(ctx, highest)
-    session = _known(ctx, command) or _begin(ctx, command, older_epoch)
+    session = _known(ctx, command)
+    if session is None:
+        session = _begin(ctx, command, older_epoch)
     if session is None:
         return _unknown(ctx, command)
     if session["fenced"] is None and _contradicts(ctx, session, command, older_epoch):
@@ -135,9 +137,9 @@ def _begin(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | N
         return None
     older = ctx.session(gateway["session"]) if gateway["session"] is not None else None
     gateway["token"] += 1
-    blocks = (
-        transfer_blocks(ctx, older, command["session"], gateway["token"]) if older is not None and older_epoch else []
-    )
+    blocks = []
+    if older is not None and older_epoch:
+        blocks = transfer_blocks(ctx, older, command["session"], gateway["token"])
     if older is not None and older["fenced"] is None:
         fence(ctx, command, older, "superseded")
     gateway["session"] = command["session"]
@@ -278,8 +280,11 @@ def _record(ctx: Context, command: Command, session: Session) -> None:
 
 def window(session: Session) -> range:
     """Return the sequence numbers whose results a session stores; none if it is fenced."""
+    if session["fenced"]:
+        return range(0)
     end = session["last_sequence"] + 1
-    return range(0) if session["fenced"] else range(session.get("oldest") or max(1, end - SESSION_WINDOW), end)
+    start = session.get("oldest") or max(1, end - SESSION_WINDOW)
+    return range(start, end)
 
 
 def session_operation(ctx: Context, command: SessionOperation) -> OperationApplied:
@@ -342,9 +347,8 @@ def _advance(ctx: Context, command: SessionOperation, session: Session) -> Opera
     session["last_sequence"] = sequence
     session["last_hash"] = hash16(command["previous_hash"] + command["payload"])
     ctx.touch(session)
-    ctx.insert(
-        result_key(session["session"], sequence), pack(SessionResult(session["last_hash"], without_images(ctx, result)))
-    )
+    stored = SessionResult(session["last_hash"], without_images(ctx, result))
+    ctx.insert(result_key(session["session"], sequence), pack(stored))
     if sequence > SESSION_WINDOW:
         oldest = session.pop("oldest", sequence - SESSION_WINDOW)
         kept_from = sequence + 1 - (SESSION_WINDOW_AHEAD if command.get("ahead") else SESSION_WINDOW)

@@ -433,9 +433,9 @@ def text_sort_value(text: str | None) -> bytes:
 
     No encoded value is a prefix of another.
     """
-    return (
-        b"\x00" if text is None else b"\x01" + text.encode()[:TEXT_SORT_BYTES_MAX].replace(b"\x00", b"\x01") + b"\x00"
-    )
+    if text is None:
+        return b"\x00"
+    return b"\x01" + text.encode()[:TEXT_SORT_BYTES_MAX].replace(b"\x00", b"\x01") + b"\x00"
 
 
 def number_sort_value(number: int | None) -> bytes:

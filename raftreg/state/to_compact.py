@@ -58,8 +58,8 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
             break
         image = unpack_image(row)
         acts = ctx.get(history_key(image["number"])) or b""
-        index_rows = index_rows + len(index_keys(image)) + _SPARE_ROWS
-        size = size + len(row) + len(acts)
+        index_rows += len(index_keys(image)) + _SPARE_ROWS
+        size += len(row) + len(acts)
         if not is_compact(row):
             plain.append((key, image, acts))
     # LMDB frees no page for rows that shrink in place. Histories come last, and fill the space that page splits leave.

@@ -162,8 +162,9 @@ def map_of(
         if type(value) is not dict:
             check_map(value, name)
         for field, item in value.items():
-            # Equality would do for strings alone: 1 equals True and 1.0.
-            if (last := last_passed(field, passed)) is item or (last == item and type(item) is str):
+            last = last_passed(field, passed)
+            # Equality is enough only for strings: 1 equals True and 1.0.
+            if last is item or (last == item and type(item) is str):
                 continue
             if field not in checks:
                 raise Invalid(f"{name} has the unknown {noun} {shown(field)}; known are {', '.join(checks)}")

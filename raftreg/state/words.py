@@ -89,8 +89,10 @@ class _Strings(dict[Short, str | None]):
         if type(form) is bytes:
             if len(form) == _UUID_BYTES:
                 text = uuid_text(form)
+            elif len(form) == _REQUEST_BYTES:
+                text = "req-" + uuid_text(form)
             else:
-                text = "req-" + uuid_text(form) if len(form) == _REQUEST_BYTES else form.hex()
+                text = form.hex()
         elif type(form) is int:
             text = WORDS[form]
         elif len(form or "") > _REMEMBERED_CHARS_MAX:

@@ -52,7 +52,8 @@ def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
         capabilities = zone["capabilities"]
     if zone["version"] and (zone["endpoint"], zone["capabilities"]) == (endpoint, capabilities):
         return {"zone": zone, "revision": ctx.head.revision}
-    zone["endpoint"], zone["capabilities"] = endpoint, capabilities
+    zone["endpoint"] = endpoint
+    zone["capabilities"] = capabilities
     return save_zone(ctx, command, zone)
 
 
@@ -104,7 +105,8 @@ def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
     if zone["live"] == command["live"]:
         return {"zone": zone, "revision": ctx.head.revision}
     refuse_retired(ctx, command["zone"])
-    zone["live"], zone["since"] = command["live"], ctx.time_us
+    zone["live"] = command["live"]
+    zone["since"] = ctx.time_us
     return save_zone(ctx, command, zone)
 
 

@@ -28,9 +28,8 @@ def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
     properties = image["properties"]
     if ctx.head.level < recovery_points.LEVEL or not recovery_points.names_server(image) or ORDER in properties:
         return
-    newest = next(
-        rows.read(ctx.view, rows.key_of((properties["instance_uuid"], image["owner"]))).images(ctx.view), None
-    )
+    row = rows.read(ctx.view, rows.key_of((properties["instance_uuid"], image["owner"])))
+    newest = next(row.images(ctx.view), None)
     after_us = 0 if newest is None else recovery_points.order(newest)[0]
     if image["created_at"] < after_us < sent_us and len(properties) < PROPERTIES_MAX:
         image["properties"] = properties | {ORDER: str(after_us + 1)}
@@ -52,8 +51,11 @@ def stamp(ctx: Context, before: Image | None, image: Image, actor: Actor) -> Non
 
 
 def _accepted_before(before: Image | None, image: Image) -> BackupOf | None:
-    if before is None or (server := recovery_points.server_of(before)) is None:
-        return None if before is None else before.get("backup_of")
+    if before is None:
+        return None
+    server = recovery_points.server_of(before)
+    if server is None:
+        return before.get("backup_of")
     project = image["owner"] if server[1] == before["owner"] else server[1]
     return cast(BackupOf, {**before.get("backup_of", {}), "server": server[0], "project": project})
 
@@ -62,9 +64,8 @@ def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> Backup
     accepted: BackupOf = {"server": claimed[0], "project": _project(image, claimed[1], actor)}
     if ctx.head.level < recovery_points.LEVEL:
         return accepted
-    accepted = cast(
-        BackupOf, {**accepted, **recovery_points.claimed_position(image["properties"], image["created_at"])}
-    )
+    position = recovery_points.claimed_position(image["properties"], image["created_at"])
+    accepted = cast(BackupOf, {**accepted, **position})
     if "imported" in image:
         return accepted
     is_temporary = server_disks.TEMPORARY.items() <= image["properties"].items()
@@ -102,6 +103,7 @@ def _note_deletion(accepted: BackupOf, before: Image | None, image: Image, actor
     written = image["properties"].get(DELETED, "")
     if _is_tenant(actor) or (before is not None and written == before["properties"].get(DELETED, "")):
         note = "" if before is None else recovery_points.deletion_note(before)
-        noted_s, written_s = (server_description.time_in(value, accepted["server"]) for value in (note, written))
+        noted_s = server_description.time_in(note, accepted["server"])
+        written_s = server_description.time_in(written, accepted["server"])
         if noted_s != written_s:
             accepted["deleted"] = note if noted_s else ""

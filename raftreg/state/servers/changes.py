@@ -74,7 +74,8 @@ def _drop(row: Row, image: Image) -> bool:
 
 def _add(view: View, row: Row, image: Image) -> None:
     is_copied = any(zone != zone_of(image) for zone in holders(image))
-    row.backups.insert(len(_newer(row.images(view), image)), -image["number"] if is_copied else image["number"])
+    position = len(_newer(row.images(view), image))
+    row.backups.insert(position, -image["number"] if is_copied else image["number"])
     del row.backups[_BACKUPS_MAX:]
 
 
@@ -103,7 +104,8 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     _drop(row, image)
     if ctx.head.level >= recovery_points.LEVEL:
         uploads.remember(ctx, row.key, image)
-    newer = _newer(islice((other for other in row.images(ctx.view) if not are_siblings(image, other)), 1), image)
+    of_other_points = (other for other in row.images(ctx.view) if not are_siblings(image, other))
+    newer = _newer(islice(of_other_points, 1), image)
     is_rotated = command.get("rotated") or newer
     is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image) and not _is_leftover(ctx, row, image)
     if ctx.head.level >= standing.LEVEL and image["size"] and not newer:
@@ -131,9 +133,11 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
     Such a delete does not give up the server. The first delete in a complete point is recorded here, since the point
     looks incomplete at the later deletes.
     """
-    if (count := disk_of(image)[1]) == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
+    _, count = disk_of(image)
+    if count == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
         return False
-    if len(point := verdicts.with_siblings(image, row.recent(ctx.view))) == count:
+    point = verdicts.with_siblings(image, row.recent(ctx.view))
+    if len(point) == count:
         ctx.put(rows.ENDED + row.key, pack(max(map(order, point))[0]))
         return False
     has_others = not all(are_siblings(image, other) for other in row.last_copies(ctx.view))
@@ -150,7 +154,8 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
         if any(order(last) >= order(copy) for last in row.last_in(ctx.view, zone)):
             return
         _release(ctx, row, [zone])
-    if len(numbers := row.last.setdefault(zone, [])) < _LAST_MAX:
+    numbers = row.last.setdefault(zone, [])
+    if len(numbers) < _LAST_MAX:
         kept.put(ctx, zone, copy, is_last=True)
         numbers.append(copy["number"])
 
@@ -161,7 +166,8 @@ def retained(ctx: Context, zone: str, copy: Image) -> None:
     server = server_of(copy)
     if (last := kept.last_copy(ctx.view, zone, number)) is not None:
         kept.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
-        return _refresh(ctx, zone, number)
+        _refresh(ctx, zone, number)
+        return
     named: CopyRef = {"uuid": copy["uuid"], "created_at": copy["created_at"]}
     if server is not None:
         named["backup_of"] = copy.get("backup_of") or {"server": server[0], "project": server[1]}
@@ -171,7 +177,6 @@ def retained(ctx: Context, zone: str, copy: Image) -> None:
         row = rows.read(ctx.view, rows.key_of(server))
         _add_last(ctx, row, zone, copy)
         _save(ctx, row)
-    return None
 
 
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
@@ -180,7 +185,13 @@ def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
     Deleting an empty or lost backup is only a clean-up, and does not give up the server.
     """
     own = (command.get("actor") or {}).get("zone")
-    return any(name == own or ((zone := get_zone(view, name)) and zone["live"]) for name in holders(image))
+    for name in holders(image):
+        if name == own:
+            return True
+        zone = get_zone(view, name)
+        if zone and zone["live"]:
+            return True
+    return False
 
 
 def _release(ctx: Context, row: Row, zones: list[str]) -> None:
@@ -196,7 +207,10 @@ def _needed(ctx: Context, row: Row, zone: str) -> list[int]:
     backups to the zone.
     """
     view = ctx.view
-    if is_retired(view, zone) or not (last := row.last_in(view, zone)):
+    if is_retired(view, zone):
+        return []
+    last = row.last_in(view, zone)
+    if not last:
         return []
     newer = _newer(row.recent(view), last[-1])
     if standing.has_moved(_newer(newer, last[0]), zone):
@@ -262,7 +276,11 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
         else:
             ctx.put(key, b"")
     for key in sums:
-        count, *what = ctx.row(key) or (0, *(group or () if key.startswith(GROUPS + ALL) else ()))
+        if stored := ctx.row(key):
+            count, *what = stored
+        else:
+            count = 0
+            what = [*group] if key.startswith(GROUPS + ALL) and group else []
         count += -1 if group is None else 1
         if count:
             ctx.put(key, pack([count, *what]))
@@ -318,7 +336,8 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
         ctx.delete(rows.RUNS + command["runs_of"].encode())
     for named in command["servers"]:
         row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
-        forgotten += bool(row.place)
+        if row.place:
+            forgotten += 1
         row.backups = []
         row.finding = None
         ctx.delete(rows.UNENDED + row.key)
@@ -335,9 +354,9 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     for reported in command["findings"]:
         row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
         finding: ZoneFinding = {**reported, "zone": zone}
-        if finding == row.finding or (
-            row.has_data and verdicts.judge(ctx.view, ctx.head.level, row).group.zone != zone
-        ):
+        if finding == row.finding:
+            continue
+        if row.has_data and verdicts.judge(ctx.view, ctx.head.level, row).group.zone != zone:
             continue
         row.finding = finding
         changed = True
@@ -360,7 +379,8 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
     if server is None and ctx.head.level >= recovery_points.LEVEL:
         number = standing.find(ctx.view, {"uuid": uuid})[0]
         server = server_of(kept.get(ctx.view, command["zone"], number or 0))
-    if server is None or not (row := rows.read(ctx.view, rows.key_of(server))).place:
+    row = None if server is None else rows.read(ctx.view, rows.key_of(server))
+    if server is None or row is None or not row.place:
         raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
     row.drill = Drill(
         ctx.time_us // 1_000_000, command["zone"], bytes.fromhex(uuid.replace("-", "")), command["failure"]
@@ -433,7 +453,9 @@ def epoch_begun(ctx: Context) -> None:
 
     The restored state may name copies that were removed since.
     """
-    for name, zone in queries.zones(ctx.view).items() if ctx.head.level >= standing.LEVEL else ():
+    if ctx.head.level < standing.LEVEL:
+        return
+    for name, zone in queries.zones(ctx.view).items():
         if zone["gateways"] and "retired" not in zone:
             ctx.put(rows.DOUBTS + name.encode(), pack(rows.doubts_of(ctx.view, name) | {"problem": rows.NOT_COMPARED}))
 

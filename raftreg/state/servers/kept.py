@@ -29,7 +29,8 @@ def put(ctx: Context, zone: str, image: Image, *, is_last: bool) -> None:
 
 def release(ctx: Context, zone: str, number: int) -> None:
     """Turn a last copy into an ordinary retained copy, so that its retention period can start."""
-    if (row := ctx.get(key := prefix(zone) + u64(number))) is not None:
+    key = prefix(zone) + u64(number)
+    if (row := ctx.get(key)) is not None:
         ctx.replace(key, row, _DELAYED + row[1:])
 
 

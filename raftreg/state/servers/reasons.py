@@ -36,7 +36,10 @@ _RESULTS = {
 
 def reason(view: View, row: Row, verdict: Verdict) -> str:
     """Return a sentence that explains the server's state in the report, such as why it is `behind`."""
-    (_, project), group, newest, _, finding = verdict[:5]
+    _, project = verdict.server
+    group = verdict.group
+    newest = verdict.newest
+    finding = verdict.finding
     there = ", ".join(group.holders)
     if group.state == "deleted" and verdict.deleted_s:
         return f"it was deleted at {moment(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
@@ -73,9 +76,8 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
 
 def _result(finding: ZoneFinding) -> str:
     has_details = finding["reason"] and finding["result"] in ("skipped", "failed", "excluded")
-    return _RESULTS[finding["result"]].format(moment(finding["time"])) + (
-        f": {finding['reason']}" if has_details else ""
-    )
+    summary = _RESULTS[finding["result"]].format(moment(finding["time"]))
+    return f"{summary}: {finding['reason']}" if has_details else summary
 
 
 def _why_behind(view: View, newest: Image) -> str:
@@ -99,7 +101,8 @@ def _why_behind(view: View, newest: Image) -> str:
 
 def notes(view: View, verdict: Verdict) -> Iterator[str]:
     """Yield further warnings about a server for the report, such as disks that no backup holds."""
-    if (state := verdict.group.state) in EXEMPT:
+    state = verdict.group.state
+    if state in EXEMPT:
         return
     if verdict.finding and verdict.was_missed and state not in ("no_backup", "backup_failed"):
         yield _result(verdict.finding)
@@ -111,7 +114,8 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         yield f"its copy belongs to project {root['owner']}, whose administrator has made it"
     if root["status"] == "deactivated":
         yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
-    if _is_uuid(base := root["properties"].get("base_image_ref", "")):
+    base = root["properties"].get("base_image_ref", "")
+    if _is_uuid(base):
         found = get_image(view, {"uuid": base})
         copies = found["locations"] if found and "deleted" not in found and found["size"] else []
         # A prefetched copy counts too: its zone keeps it once the original is unreachable.

@@ -72,9 +72,11 @@ class Report:
 
     def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on a zone now, as a server state and a message, or None if it can."""
-        zone = None if name is None else get_zone(self._view, name)
+        if name is None:
+            return None
+        zone = get_zone(self._view, name)
         if zone is None:
-            return None if name is None else ("unreadable", f"zone {name} is not registered")
+            return "unreadable", f"zone {name} is not registered"
         if "retired" in zone:
             return "zone_retired", f"zone {name} is retired"
         if not zone["live"]:
@@ -94,7 +96,8 @@ class Report:
             then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
             return home[0], f"{home[1]}: {then}"
         if is_copied:
-            if there and None not in there and (first := there[0]):
+            first = there[0] if there else None
+            if first and None not in there:
                 state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
                 return state, f"its copy may be lost: {first[1]}"
             if home and home[0] == "zone_away":
@@ -111,12 +114,15 @@ class Report:
         wanted = self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
             count, *what = unpack_row(packed)
-            group = Group(*what or unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:])
-            if (wanted.zones and group.zone not in wanted.zones) or (
-                wanted.only_in and [wanted.only_in] != group.holders
-            ):
+            if not what:  # only the row for all servers has the group's fields
+                what = unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:]
+            group = Group(*what)
+            if wanted.zones and group.zone not in wanted.zones:
                 continue
-            if (state := self._state(group)[0]) in (wanted.states or ALL_STATES):
+            if wanted.only_in and [wanted.only_in] != group.holders:
+                continue
+            state, _ = self._state(group)
+            if state in (wanted.states or ALL_STATES):
                 yield BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count
 
     def _age_s(self, time_us: int) -> int:
@@ -133,8 +139,12 @@ class Report:
         for prefix, group, state, count in self._groups:
             made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
             is_restorable = self._is_restorable(group)
-            doubtful += count if made_s and not is_restorable else 0
-            for sums in (total, zones.get(group.zone or "") or zones.setdefault(group.zone or "", _no_servers())):
+            if made_s and not is_restorable:
+                doubtful += count
+            zone = group.zone or ""
+            if zone not in zones:
+                zones[zone] = _no_servers()
+            for sums in (total, zones[zone]):
                 if state == "deleted" or state == "excluded":
                     sums["exempt"][state] += count
                     continue
@@ -148,7 +158,8 @@ class Report:
         is_of_zones = not (wanted.project or wanted.states or wanted.only_in)
         for zone, ended_us in rows.last_runs(self._view):
             if zone in zones or (is_of_zones and zone in (wanted.zones or [zone])):
-                zones.setdefault(zone, _no_servers())["last_run_s"] = age_s = self._age_s(ended_us)
+                age_s = self._age_s(ended_us)
+                zones.setdefault(zone, _no_servers())["last_run_s"] = age_s
                 total["last_run_s"] = max(total["last_run_s"] or 0, age_s)
         is_filtered = any(astuple(self._selection))
         ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
@@ -167,7 +178,8 @@ class Report:
         for key, row in self._view.scan(first, prefix_end(HOURS), reverse=True):
             age_h = now_h - int.from_bytes(key.removeprefix(HOURS), "big")
             (count,) = unpack_row(row)
-            found[next((most for most in AGES_H if age_h <= most), 0)] += max(0, count - doubtful)
+            bound_h = next((most for most in AGES_H if age_h <= most), 0)
+            found[bound_h] += max(0, count - doubtful)
             doubtful = max(0, doubtful - count)
         ranges: list[AgeRange] = [{"max_s": most * 3600, "servers": found[most]} for most in AGES_H]
         return [*ranges, {"max_s": None, "servers": servers - sum(found[most] for most in AGES_H)}]
@@ -190,7 +202,9 @@ class Report:
         while heads and len(servers) < rows_max:
             after, prefix = heapq.heappop(heads)
             key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after[1:])
-            servers.append(server := self._described(row := rows.read(self._view, key)))
+            row = rows.read(self._view, key)
+            server = self._described(row)
+            servers.append(server)
             if row.last and not (server["copy"] and server["copy"]["deleted"]):  # `server forget` must see a last copy
                 server["backups"] = self._backups(row)
             for head in following(prefix, after[:1]):
@@ -219,8 +233,11 @@ class Report:
         is_left_out = state == "deleted" and verdict.deleted_s is not None
         if self._level >= recovery_points.LEVEL and verdict.point and all(map(self._trouble, verdict.group.holders)):
             older = verdicts.judge(self._view, self._level, row, lambda zone: not self._trouble(zone))
-            verdict = older if older.point else verdict
-        (server, project), group, _, point = verdict[:4]
+            if older.point:
+                verdict = older
+        server, project = verdict.server
+        group = verdict.group
+        point = verdict.point
         newest = next((image for image in verdict.latest if not row.is_last(image)), verdict.newest)
         return {
             "server": server,

@@ -13,8 +13,18 @@ from raftreg.state.schema import Doubts, Image, ZoneFinding
 from raftreg.state.servers import kept
 from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 
-ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
-UNENDED, ENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"e", b"f", b"m", b"r"))
+# The package's docstring describes these tables.
+ROWS = SERVERS + b"s"
+GROUPS = SERVERS + b"g"
+BY_AGE = SERVERS + b"a"
+HOURS = SERVERS + b"h"
+DOUBTS = SERVERS + b"d"
+WORK = SERVERS + b"w"
+UNENDED = SERVERS + b"u"
+ENDED = SERVERS + b"e"
+FINDINGS = SERVERS + b"f"
+MARKS = SERVERS + b"m"
+RUNS = SERVERS + b"r"
 VERIFIED = SERVERS + b"v"
 VERIFIED_LEVEL = 6
 ALL = b"*"

@@ -24,7 +24,9 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     deletion.
     """
     number, image, tombstone = find(view, copy)
-    record = image or (kept.get(view, zone, number) if number else None)
+    record = image
+    if record is None and number:
+        record = kept.get(view, zone, number)
     keys = [at["key"] for at in _in_zone(record, zone)] if record else []
     found: CopyStanding = {"standing": "live", "number": number, "keys": keys, "successors": []}
     if image is not None:
@@ -40,7 +42,8 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     newer = list(takewhile(lambda one: recovery_points.order(one) > order, row.recent(view)))
     was_counted = tombstone is not None and zone in tombstone["holders"]
     is_newest = all(recovery_points.are_siblings(server, image.get("backup_of", {})) for image in newer)
-    if successors := _successors(view, row, zone, (0, 0) if was_counted and is_newest else order):
+    after = (0, 0) if was_counted and is_newest else order
+    if successors := _successors(view, row, zone, after):
         found["successors"] = [[_in_zone(image, zone) for image in point] for point in successors]
         return found | {"standing": "superseded"}
     standing: Standing = "unrecorded"
@@ -60,7 +63,9 @@ def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone
     """
     if (found := view.get(uuid_key(copy["uuid"]))) is None:
         remains = archived.by_uuid(view, copy["uuid"])
-        return remains.number if remains and copy.get("number", remains.number) == remains.number else None, None, None
+        if remains and copy.get("number", remains.number) == remains.number:
+            return remains.number, None, None
+        return None, None, None
     number = int.from_bytes(found, "big")
     image = read_image(view, number)
     tombstone = None if image else unpack(view.get(tombstone_key(number)) or b"")

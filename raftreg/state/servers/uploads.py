@@ -50,11 +50,13 @@ def is_upload(view: View, image: Image) -> bool:
 def remember(ctx: Context, key: bytes, deleted: Image) -> None:
     """Store the fingerprint of a deleted backup with its server, so that a re-upload is recognised."""
     if mark := _mark(deleted):
-        ctx.put(rows.MARKS + key, pack([*dict.fromkeys((mark, *_marks(ctx.view, key)))][:_COMPARED_MAX]))
+        marks = [*dict.fromkeys((mark, *_marks(ctx.view, key)))]
+        ctx.put(rows.MARKS + key, pack(marks[:_COMPARED_MAX]))
 
 
 def _marks(view: View, key: bytes) -> list[bytes]:
-    return [] if (row := view.get(rows.MARKS + key)) is None else unpack_row(row)
+    row = view.get(rows.MARKS + key)
+    return [] if row is None else unpack_row(row)
 
 
 def _is_described(image: Image) -> bool:

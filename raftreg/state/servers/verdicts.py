@@ -79,7 +79,7 @@ class Verdict(NamedTuple):
 
     @property
     def deleted_s(self) -> float | None:
-        note = self.newest and recovery_points.deletion_note(self.newest)
+        note = recovery_points.deletion_note(self.newest) if self.newest else None
         return server_description.time_in(note, self.server[0])
 
     @property
@@ -157,7 +157,8 @@ def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], boo
     assert server is not None, "the newest image is no backup"
     images: dict[str, Image] = {}
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
-    point, zones = ([images[backup.id] for backup in chosen.backups], chosen.zones) if chosen else ([], [])
+    point = [images[backup.id] for backup in chosen.backups] if chosen else []
+    zones = chosen.zones if chosen else []
     usable = [at for at in zones if server[1] not in doubts_of(view, at)["owners"]]
     group = Group(zone, "behind", usable or zones)
     finding = finding if finding and finding["zone"] == zone else None
@@ -196,7 +197,7 @@ def _newest(view: View, level: int, row: Row, last: list[Image]) -> Image | None
 
 def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerState | ExemptState:
     newest = verdict.newest
-    result = verdict.finding and verdict.finding["result"]
+    result = verdict.finding["result"] if verdict.finding else None
     if level >= recovery_points.LEVEL:
         if verdict.deleted_s or (result == "deleted" and not row.backups):
             return "deleted"
@@ -231,10 +232,12 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
     if level < recovery_points.LEVEL:
         intact = [image for image in intact if places.is_beyond(view, image, zone)]
     intact.sort(key=order, reverse=True)
-    for _, records in groupby(heapq.merge(row.images(view, copied=True), intact, key=order, reverse=True), order):
+    newest_first = heapq.merge(row.images(view, copied=True), intact, key=order, reverse=True)
+    for _, records in groupby(newest_first, order):
         image, *others = records  # each zone's last copy has a record of its own
         locations = [at for record in (image, *others) for at in record["locations"]]
-        images[image["uuid"]] = whole = image | {"locations": locations}
+        whole = image | {"locations": locations}
+        images[image["uuid"]] = whole
         if level < recovery_points.LEVEL:
             backup = backup_in(whole)
             backup.status = "active"

@@ -85,7 +85,7 @@ def _numbers_key(number: int) -> bytes:
 
 
 def _entries(row: bytes) -> list[bytes]:
-    return [row[at : at + _ENTRY_BYTES] for at in range(0, len(row), _ENTRY_BYTES)]
+    return [row[offset : offset + _ENTRY_BYTES] for offset in range(0, len(row), _ENTRY_BYTES)]
 
 
 def totals(view: View) -> Totals:
@@ -130,9 +130,9 @@ def by_uuid(view: View, uuid: str) -> Remains | None:
 def find(view: View, ref: ImageRef) -> Remains | None:
     """Return the archived image that `ref` names, or None. If its number and UUID disagree, the number wins."""
     number = ref.get("number")
-    found = by_uuid(view, ref["uuid"]) if "uuid" in ref else None
-    if number is None or (found is not None and found.number == number):
-        return found
+    with_uuid = by_uuid(view, ref["uuid"]) if "uuid" in ref else None
+    if number is None or (with_uuid is not None and with_uuid.number == number):
+        return with_uuid
     return Remains(number) if serial_of(view, number) else None
 
 
@@ -162,10 +162,10 @@ def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
     counts = dict.fromkeys(range(1, total.added + 1), 0)
     difference = uuids = 0
     for key, row in view.scan(ARCHIVED_NUMBERS, prefix_end(ARCHIVED_NUMBERS)):
-        for serial, ends in unpack(row):
+        for serial, last_bytes in unpack(row):
             assert serial in counts, f"archive file {serial} was never added"
-            counts[serial] += len(ends)
-            difference += (int.from_bytes(key[1:], "big") << 8) * len(ends) + sum(ends)
+            counts[serial] += len(last_bytes)
+            difference += (int.from_bytes(key[1:], "big") << 8) * len(last_bytes) + sum(last_bytes)
     for key, row in view.scan(ARCHIVED_UUIDS, _UUIDS_END):
         for entry in _entries(row):
             assert lower < entry[:16] <= key[1:], "archived UUIDs are not in order"

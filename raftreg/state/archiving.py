@@ -50,7 +50,7 @@ class Due(NamedTuple):
     checksum: int
 
 
-class _Settled:
+class _SettledTombstones:
     """The set of tombstones that may be archived, because no command will need or change them any more."""
 
     def __init__(self, view: View, floor: int) -> None:
@@ -76,21 +76,21 @@ def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
     An image's deletion must have been confirmed by `until_us`. One call reads few rows, so it may find no image before
     the end.
     """
-    settled = _Settled(view, read_head(view).floor)
+    settled = _SettledTombstones(view, read_head(view).floor)
     size = 0
-    found: list[Due] = []
+    ready: list[Due] = []
     for rows, (_, packed) in enumerate(view.scan(tombstone_key(after + 1), prefix_end(TOMBSTONES))):
         if rows == _STEP_ROWS_MAX or size >= _STEP_BYTES_MAX:
-            return found, after
+            return ready, after
         tombstone: Tombstone = unpack(packed)
         after = tombstone["number"]
         size += len(packed)
         if tombstone.get("confirmed_at", tombstone["deleted_at"]) <= until_us and tombstone in settled:
-            ended = view.get(ended_history_key(tombstone["revision"])) or b""
-            size += len(ended)
-            record = Record(tombstone, unpack(ended)[2] if ended else [])
-            found.append(Due(after, pack(record), zlib.crc32(packed + ended)))
-    return found, None
+            history = view.get(ended_history_key(tombstone["revision"])) or b""
+            size += len(history)
+            record = Record(tombstone, unpack(history)[2] if history else [])
+            ready.append(Due(after, pack(record), zlib.crc32(packed + history)))
+    return ready, None
 
 
 def is_expired(file: File, age_us: int, keep_s: int) -> bool:
@@ -105,7 +105,7 @@ def add_archive_file(ctx: Context, command: AddArchiveFile) -> ArchiveChanged:
     """Register an archive file under the next serial number. All peers then fetch the file."""
     serial = archived.totals(ctx.view).added + 1
     ctx.insert(file_key(serial), pack(File(serial, command["digest"], command["size"])))
-    return _counted(ctx, added=1)
+    return _update_totals(ctx, added=1)
 
 
 def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
@@ -115,9 +115,9 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
     intact rows.
     """
     file = archived.get_file(ctx.view, command["serial"])
-    settled = _Settled(ctx.view, ctx.head.floor)
+    settled = _SettledTombstones(ctx.view, ctx.head.floor)
     if file is None:
-        return _counted(ctx)
+        return _update_totals(ctx)
     checksums = dict(zip(command["numbers"], command.get("checksums", ()), strict=False))
     count = 0
     ended_us = file.ended_us
@@ -128,18 +128,18 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
         tombstone = unpack(packed)
         if tombstone not in settled:
             continue
-        ended = ctx.get(ended_history_key(tombstone["revision"])) or b""
-        if checksums.get(number) not in (None, zlib.crc32(packed + ended)):
+        history = ctx.get(ended_history_key(tombstone["revision"])) or b""
+        if checksums.get(number) not in (None, zlib.crc32(packed + history)):
             continue
         ctx.delete(tombstone_key(number))
         ctx.delete(ended_history_key(tombstone["revision"]))
         ctx.delete_derived(uuid_key(tombstone["uuid"]))
         archived.remember(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
         count += 1
-        ended_us = max(ended_us, unpack(ended)[0] if ended else ctx.age_us)
+        ended_us = max(ended_us, unpack(history)[0] if history else ctx.age_us)
     ctx.head.tombstones -= count
     ctx.put(file_key(file.serial), pack(file._replace(images=file.images + count, ended_us=ended_us)))
-    return _counted(ctx, images=count)
+    return _update_totals(ctx, images=count)
 
 
 def expire_archive(ctx: Context, command: ExpireArchive) -> ArchiveChanged:
@@ -149,10 +149,10 @@ def expire_archive(ctx: Context, command: ExpireArchive) -> ArchiveChanged:
         file = archived.get_file(ctx.view, serial)
         if file is not None and is_expired(file, ctx.age_us, command["history_keep_s"]):
             count += ctx.delete(file_key(serial))
-    return _counted(ctx, removed=count)
+    return _update_totals(ctx, removed=count)
 
 
-def _counted(ctx: Context, added: int = 0, removed: int = 0, images: int = 0) -> ArchiveChanged:
+def _update_totals(ctx: Context, added: int = 0, removed: int = 0, images: int = 0) -> ArchiveChanged:
     """Add to the archive's totals, and return the command's result."""
     before = archived.totals(ctx.view)
     ctx.put(ARCHIVE_FILES, pack([before.added + added, before.removed + removed, before.images + images]))

@@ -81,59 +81,59 @@ def select(
     Empty `terms` select all base images, and empty `zones` all zones.
     """
     if not terms:
-        return (yield from _public(view, now_us, zones))
+        return (yield from _select_public(view, now_us, zones))
     selection = Selection()
     for term in terms:
         image = _by_uuid(view(), term)
         name = image["name"] if image and image["name"] else term
-        found = yield from _public(view, now_us, zones, name=name)
+        matches = yield from _select_public(view, now_us, zones, name=name)
         if image is not None:
             is_listed = is_base_image(image) and _is_listed(view(), image, zones)
-            found.images = {image["number"]: _essentials(image)} if is_listed else {}
-            found.absent = []
-            found.left_out = 0
-        if found.images:
-            newest = {base.architecture: base for base in reversed(found.images.values())}
+            matches.images = {image["number"]: _to_base_image(image)} if is_listed else {}
+            matches.absent = []
+            matches.left_out = 0
+        if matches.images:
+            newest = {base.architecture: base for base in reversed(matches.images.values())}
             for base in newest.values():
                 selection.required.add(base.number)
                 if image is None:
                     if base.home_zone:
                         selection.publishers.add(base.home_zone)
-                    found.absent += yield from _replacements(view, now_us, zones, base)
-            found.absent += [
+                    matches.absent += yield from _replacement_notices(view, now_us, zones, base)
+            matches.absent += [
                 {"state": "ineligible", "message": f"zone {zone} does not list image {term!r}"}
                 for zone in zones
-                if not any(zone in (base.listed_in or zones) for base in found.images.values())
+                if not any(zone in (base.listed_in or zones) for base in matches.images.values())
             ]
-        elif not found.absent:
-            found.absent = [_absent(term, image or _newest(view(), term))]
-        selection.add(found.images.values())
-        selection.equal_names |= found.equal_names
-        selection.absent += found.absent
-        selection.left_out += found.left_out
+        elif not matches.absent:
+            matches.absent = [_explain_absence(term, image or _newest(view(), term))]
+        selection.add(matches.images.values())
+        selection.equal_names |= matches.equal_names
+        selection.absent += matches.absent
+        selection.left_out += matches.left_out
     return selection
 
 
-def _public(
+def _select_public(
     view: Callable[[], View], now_us: int, zones: Sequence[str], **filters: str
 ) -> Generator[None, None, Selection]:
-    found = Selection()
+    selection = Selection()
     for images in _pages(view, zones, **filters):
-        found.add(map(_essentials, filter(is_base_image, images)))
+        selection.add(map(_to_base_image, filter(is_base_image, images)))
         for image in images:
             is_uploading = image["status"] in BEFORE_DATA and now_us - image["updated_at"] < _UPLOAD_MAX_US
-            if is_uploading and len(found.absent) < _UPLOADS_MAX:
-                found.absent.append(_absent(image["uuid"], image))
+            if is_uploading and len(selection.absent) < _UPLOADS_MAX:
+                selection.absent.append(_explain_absence(image["uuid"], image))
         yield
-    found.equal_names = _with_equal_names(found.images.values())
-    return found
+    selection.equal_names = _with_equal_names(selection.images.values())
+    return selection
 
 
 def _pages(view: Callable[[], View], zones: Sequence[str], **filters: str | int) -> Iterator[list[Image]]:
     """Yield pages of the public images that are not hidden and that any of the `zones` lists, the newest first."""
     marker: Image | None = None
     while True:
-        images, following = list_images(
+        images, next_number = list_images(
             view(),
             sort="created_at",
             descending=True,
@@ -142,13 +142,13 @@ def _pages(view: Callable[[], View], zones: Sequence[str], **filters: str | int)
             visibility="public",
             **filters,
         )
-        marker = None if following is None else read_image(view(), following)  # it may be gone by the next step
+        marker = None if next_number is None else read_image(view(), next_number)  # it may be gone by the next step
         yield [image for image in images if not image["os_hidden"] and _is_listed(view(), image, zones)]
         if marker is None:
             return
 
 
-def _replacements(
+def _replacement_notices(
     view: Callable[[], View], now_us: int, zones: Sequence[str], base: BaseImage
 ) -> Generator[None, None, list[AbsentImage]]:
     """Return a list with one notice if a newer build is about to take over the base image's name, else an empty
@@ -184,8 +184,8 @@ def _is_listed(view: View, image: Image, zones: Sequence[str]) -> bool:
     return any(not queries.is_retired(view, zone) for zone in image["listed_in"])
 
 
-def _essentials(image: Image) -> BaseImage:
-    copies = {at["zone"]: "prefetched" in at for at in image["locations"] if at["status"] == "active"}
+def _to_base_image(image: Image) -> BaseImage:
+    copies = {copy["zone"]: "prefetched" in copy for copy in image["locations"] if copy["status"] == "active"}
     return BaseImage(
         image["number"],
         image["uuid"],
@@ -229,7 +229,7 @@ def _newest(view: View, name: str) -> Image | None:
     return images[0] if images else None
 
 
-def _absent(term: str, image: Image | None) -> AbsentImage:
+def _explain_absence(term: str, image: Image | None) -> AbsentImage:
     """Explain why the name or UUID `term` selects no base image. `image` is the image that it names, if any."""
     if image is None:
         return {"state": "unknown", "message": f"the registry has no image with the name or UUID {term!r}"}

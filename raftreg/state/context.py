@@ -87,15 +87,15 @@ class Context:
     """
 
     __slots__ = (
-        "_charged",
+        "_changed_projects",
+        "_changed_sessions",
         "_delete",
         "_epoch",
         "_jumped",
         "_projects",
         "_put",
-        "_relisted",
+        "_reindexed",
         "_sessions",
-        "_touched",
         "get",
         "head",
         "is_pruned",
@@ -119,10 +119,10 @@ class Context:
         self._epoch: Epoch | None = None
         self._jumped: int | None = None
         self._sessions: dict[str, Session | None] = {}
-        self._touched: set[str] = set()
+        self._changed_sessions: set[str] = set()
         self._projects: dict[str, Project] = {}
-        self._charged: set[str] = set()
-        self._relisted: dict[int, tuple[Image | None, Image | None]] = {}
+        self._changed_projects: set[str] = set()
+        self._reindexed: dict[int, tuple[Image | None, Image | None]] = {}
 
     def _use(self, view: View) -> None:
         self.view = view
@@ -164,13 +164,13 @@ class Context:
 
     def close(self, index: int) -> None:
         """Finish the entry at `index`: write the changed sessions, projects and listing indexes, and the head row."""
-        for session in sorted(self._touched):
+        for session in sorted(self._changed_sessions):
             row = self._sessions[session]
             assert row is not None
             self.put(session_key(session), pack(row))
-        for project in sorted(self._charged):
+        for project in sorted(self._changed_projects):
             self._write_project(self._projects[project])
-        if self._relisted:
+        if self._reindexed:
             self._write_listings()
         self.head.applied = index
         self.head.rows_digest %= DIGEST_MODULUS
@@ -229,9 +229,9 @@ class Context:
 
         Don't modify either image afterwards: the listing indexes are written only by `close`.
         """
-        earlier = self._relisted.get(number)
+        earlier = self._reindexed.get(number)
         before_entry = before if earlier is None else earlier[0]
-        self._relisted[number] = before_entry, after
+        self._reindexed[number] = before_entry, after
         old_locations = before["locations"] if before else None
         new_locations = after["locations"] if after else None
         if old_locations == new_locations:
@@ -248,7 +248,7 @@ class Context:
         page.
         """
         new: list[bytes] = []
-        for before, after in self._relisted.values():
+        for before, after in self._reindexed.values():
             lost, gained = moved_keys(before, after)
             for key in sorted(lost):
                 self._delete(key)
@@ -263,16 +263,16 @@ class Context:
         counters = self.head.counters()
         rows_digest = self.head.rows_digest
         projects = dict(self._projects)
-        charged = set(self._charged)
-        relisted = dict(self._relisted)
+        changed_projects = set(self._changed_projects)
+        reindexed = dict(self._reindexed)
         try:
             with outer.nested() as view:
                 self._use(view)
                 return action()
         except Refused:
             self._projects = projects
-            self._charged = charged
-            self._relisted = relisted
+            self._changed_projects = changed_projects
+            self._reindexed = reindexed
             self.head.restore(counters)
             self.head.rows_digest = rows_digest
             raise
@@ -312,11 +312,11 @@ class Context:
 
     def touch(self, row: Session) -> None:
         """Mark a session as changed, so that `close` writes it."""
-        self._touched.add(row["session"])
+        self._changed_sessions.add(row["session"])
 
     def forget_session(self, session: str) -> None:
         self._sessions[session] = None
-        self._touched.discard(session)
+        self._changed_sessions.discard(session)
         self.delete(session_key(session))
 
     # -- projects -------------------------------------------------------------------------------------------------
@@ -331,7 +331,7 @@ class Context:
     def charge(self, row: Project) -> None:
         """Replace a project's usage and quota by `row`, which `close` writes to the state."""
         self._projects[row["project"]] = row
-        self._charged.add(row["project"])
+        self._changed_projects.add(row["project"])
 
     def _write_project(self, row: Project) -> None:
         """Write a project, or delete its row if it owns nothing and has no quota."""

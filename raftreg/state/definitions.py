@@ -37,17 +37,17 @@ _label = text(NAME_CHARS_MAX)
 _any_text = text(DEFINITION_BYTES_MAX)
 
 
-def _json(value: Any, name: str, depth: int = 1) -> None:
+def _check_json(value: Any, name: str, depth: int = 1) -> None:
     """Raise Invalid unless JSON can represent the value, and it is within the limits of size and nesting."""
     if depth > DEFINITION_DEPTH_MAX:
         raise Invalid(f"{name} has more than {DEFINITION_DEPTH_MAX} levels of lists and maps")
     if type(value) is dict:
         for key, item in value.items():
             _any_text(key, f"a key of {name}")
-            _json(item, name, depth + 1)
+            _check_json(item, name, depth + 1)
     elif type(value) is list:
         for item in value:
-            _json(item, name, depth + 1)
+            _check_json(item, name, depth + 1)
     elif type(value) is str:
         _any_text(value, name)
     elif type(value) is int:
@@ -56,25 +56,25 @@ def _json(value: Any, name: str, depth: int = 1) -> None:
         raise Invalid(f"{name} has {shown(value)}, which JSON can't represent")
 
 
-def _properties(value: Any, name: str) -> None:
+def _check_properties(value: Any, name: str) -> None:
     """Raise Invalid unless the value maps property names to JSON schemas, each with a title and a type."""
     check_map(value, name)
     for key, schema in value.items():
         check_name(key, f"a key of {name}")
         check_map(schema, f"property {key}")
-        _json(schema, f"property {key}")
+        _check_json(schema, f"property {key}")
         for field in ("title", "type"):
             if type(schema.get(field)) is not str:
                 raise Invalid(f"property {key} needs a {field}, which is a string")
 
 
-def _names(value: Any, name: str) -> None:
+def _check_names(value: Any, name: str) -> None:
     check_list(value, name, DEFINITION_BYTES_MAX)
     for item in value:
         check_name(item, f"an item of {name}")
 
 
-def _named(checks: Mapping[str, Check]) -> Check:
+def _list_of_named(checks: Mapping[str, Check]) -> Check:
     """Return a validator for a list of maps, each with a unique `name` and optionally the fields in `checks`."""
 
     def check(value: Any, name: str) -> None:
@@ -93,10 +93,10 @@ _DEFINITION: Mapping[str, Check] = {
     "visibility": one_of(("public", "private")),
     "protected": boolean,
     "owner": text(255),
-    "properties": _properties,
-    "objects": _named({"description": _any_text, "required": _names, "properties": _properties}),
-    "tags": _named({}),
-    "resource_type_associations": _named({"prefix": _label, "properties_target": _label}),
+    "properties": _check_properties,
+    "objects": _list_of_named({"description": _any_text, "required": _check_names, "properties": _check_properties}),
+    "tags": _list_of_named({}),
+    "resource_type_associations": _list_of_named({"prefix": _label, "properties_target": _label}),
 }
 
 

@@ -58,14 +58,14 @@ def rules_of(commands: Iterable[Any]) -> Rules:
 
     The commands need not be valid. The result is `UNKNOWN` if they give no evidence.
     """
-    found = Rules.UNKNOWN
+    rules = Rules.UNKNOWN
     for command in commands:
         if type(command) is dict and type(command.get("actor")) is dict:
             if "certificate" in command["actor"]:
                 return Rules.LATER
             if command.get("op") not in _OPS_OF_PEERS:
-                found = Rules.FIRST
-    return found
+                rules = Rules.FIRST
+    return rules
 
 
 def follow(view: View, head: Head, commands: list[Any]) -> None:

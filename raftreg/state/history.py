@@ -68,14 +68,17 @@ class Stored(NamedTuple):
 def acts_of(change: ImageChange) -> list[Stored]:
     """Return the history events that a change record contains. An update that changed nothing has none."""
     actor = cast("Mapping[str, str | None]", change["actor"])
-    who = [_cut(actor.get(name)) for name in ("user", "project", "zone", "certificate", "request_id")]
-    found = list(_notable(change))
-    if not found and change["changed"]:
-        found = [("changed", ", ".join(change["changed"]))]
-    return [Stored._make((change["revision"], change["time"], act, _cut(text), *who, 0, None)) for act, text in found]
+    actor_fields = [_truncate(actor.get(name)) for name in ("user", "project", "zone", "certificate", "request_id")]
+    events = list(_notable_acts(change))
+    if not events and change["changed"]:
+        events = [("changed", ", ".join(change["changed"]))]
+    return [
+        Stored._make((change["revision"], change["time"], act, _truncate(text), *actor_fields, 0, None))
+        for act, text in events
+    ]
 
 
-def _notable(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
+def _notable_acts(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
     if "deleted" in change:
         yield "deleted", None
         return
@@ -93,10 +96,10 @@ def _notable(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
         yield "owner", image["owner"]
     for name in changed:
         if name.startswith(MEMBER_PREFIX):
-            yield _of_member(change, image, name.removeprefix(MEMBER_PREFIX))
+            yield _member_act(change, image, name.removeprefix(MEMBER_PREFIX))
 
 
-def _of_member(change: ImageChange, image: Image, project: str) -> tuple[ActKind, str]:
+def _member_act(change: ImageChange, image: Image, project: str) -> tuple[ActKind, str]:
     member = image["members"].get(project)
     if member is None:
         return "unshared", project
@@ -107,7 +110,7 @@ def _of_member(change: ImageChange, image: Image, project: str) -> tuple[ActKind
     return "member", f"{member['status']} {project}"
 
 
-def _cut(text: str | None) -> str | None:
+def _truncate(text: str | None) -> str | None:
     if text is None or (text.isascii() and len(text) <= TEXT_BYTES_MAX):
         return text
     return text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
@@ -134,8 +137,8 @@ class _History:
         if is_new and len(self.acts) >= ACTS_WITH_USER_MAX and act.act != "deleted":
             act = Stored(act.revision, act.time, act.act, None)
         count, last = self._kept.get((act.user, act.certificate, act.act), (0, 0))
-        most = MEMBERS_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
-        if count < (most if len(self.acts) < ACTS_MAX else 1):
+        limit = MEMBERS_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
+        if count < (limit if len(self.acts) < ACTS_MAX else 1):
             self._append(act)
         else:
             self.acts[last] = self.acts[last]._replace(more=self.acts[last].more + 1, until=act.time)
@@ -206,16 +209,16 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
     ended = view.get(ended_history_key(image["revision"])) if "deleted" in image else None
     kept = unpack(ended)[2] if ended else kept_acts.read(view, image["number"])[0]
     acts = [act for act in map(Stored._make, kept) if act.revision > after]
-    name = pack(image["uuid"])
+    packed_uuid = pack(image["uuid"])
     size = 0
-    following = None
+    next_after = None
     for rows, (key, packed) in enumerate(view.scan(change_key(after + 1), change_key(image["revision"] + 1))):
         if rows == _SCAN_ROWS_MAX or size >= _SCAN_BYTES_MAX or len(acts) >= _PAGE_ACTS_MAX:
-            following = int.from_bytes(key[len(CHANGES) :], "big") - 1
+            next_after = int.from_bytes(key[len(CHANGES) :], "big") - 1
             break
         size += len(packed)
-        if packed.find(name, 0, _HEAD_BYTES) >= 0:
+        if packed.find(packed_uuid, 0, _HEAD_BYTES) >= 0:
             change = unpack(packed)
             if change["kind"] == "image" and change["number"] == image["number"]:
                 acts += acts_of(change)
-    return [cast(Act, act._asdict()) for act in acts], following
+    return [cast(Act, act._asdict()) for act in acts], next_after

@@ -28,14 +28,14 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
 
     The same key in the same scope with other arguments is refused.
     """
-    names = _names(ctx, command)
+    names = _row_names(ctx, command)
     arguments = hash16(pack(_arguments(command)))
     name = names[0]
     for known in names:
         if (value := ctx.get(KEYS + known)) is not None:
             row = IdempotencyRow(*unpack(value))
             if not _is_expired(ctx, row.time):
-                return _first(ctx, row, arguments, command)
+                return _replay(ctx, row, arguments, command)
             _forget(ctx, row.time, known)
     if not ctx.is_pruned:
         _prune(ctx)
@@ -49,7 +49,7 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
     return result
 
 
-def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command) -> Result:
+def _replay(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command) -> Result:
     """Return the stored result for a repeated command, or a refusal if its arguments differ from the first
     attempt's.
     """
@@ -66,7 +66,7 @@ def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command
     return result
 
 
-def _names(ctx: Context, command: Command) -> list[bytes]:
+def _row_names(ctx: Context, command: Command) -> list[bytes]:
     """Return the row keys, without the table's prefix, under which the command's result may be stored.
 
     The first key is used for a new row. A second one finds a row that an earlier attempt left under the rules of the

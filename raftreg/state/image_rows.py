@@ -73,7 +73,7 @@ def compact_row(image: Image) -> bytes:
     versions = image["attribute_versions"]
     size = image["size"]
     md5 = image["checksum"]
-    hashed = image["os_hash_value"]
+    hash_value = image["os_hash_value"]
     names = [*map(short, properties)]
     values = [*map(short, properties.values())]
     if properties.get("owner_id", 0) == image["owner"]:
@@ -86,11 +86,11 @@ def compact_row(image: Image) -> bytes:
     else:
         uploaded = 0
     locations = []
-    for at in image["locations"]:
-        fields: list[object] = [at["zone"], short(at["store"]), short_digits(at["key"])]
-        rest = _others(at, _LOCATION_FIELDS) if len(at) > len(_LOCATION_FIELDS) else False
-        if (at["size"], at["md5"], at["sha512"], at["status"]) != (size, md5, hashed, "active"):
-            fields += rest, at["size"], short(at["md5"]), short(at["sha512"]), short(at["status"])
+    for copy in image["locations"]:
+        fields: list[object] = [copy["zone"], short(copy["store"]), short_digits(copy["key"])]
+        rest = _extra_fields(copy, _LOCATION_FIELDS) if len(copy) > len(_LOCATION_FIELDS) else False
+        if (copy["size"], copy["md5"], copy["sha512"], copy["status"]) != (size, md5, hash_value, "active"):
+            fields += rest, copy["size"], short(copy["md5"]), short(copy["sha512"]), short(copy["status"])
         elif rest:
             fields.append(rest)
         locations.append(fields)
@@ -114,7 +114,7 @@ def compact_row(image: Image) -> bytes:
             image["virtual_size"],
             md5 and short_digits(md5),
             short(image["os_hash_algo"]),
-            hashed and short_digits(hashed),
+            hash_value and short_digits(hash_value),
             image["protected"],
             image["os_hidden"],
             image["created_at"],
@@ -126,12 +126,12 @@ def compact_row(image: Image) -> bytes:
             image["members"],
             uploaded,
             {short(name): version for name, version in versions.items()} if versions else {},
-            _others(image, _POSITIONAL) if len(image) > len(_POSITIONAL) else False,
+            _extra_fields(image, _POSITIONAL) if len(image) > len(_POSITIONAL) else False,
         )
     )
 
 
-def _others(fields: Any, known: frozenset[str]) -> dict[str, object]:
+def _extra_fields(fields: Any, known: frozenset[str]) -> dict[str, object]:
     return {name: fields[name] for name in sorted(fields.keys() - known)}
 
 
@@ -160,7 +160,7 @@ def unpack_image(row: bytes) -> Image:
         virtual_size,
         md5,
         algorithm,
-        hashed,
+        hash_value,
         protected,
         hidden,
         created_at,
@@ -168,7 +168,7 @@ def unpack_image(row: bytes) -> Image:
         tags,
         names,
         values,
-        places,
+        packed_locations,
         members,
         uploaded,
         versions,
@@ -176,24 +176,29 @@ def unpack_image(row: bytes) -> Image:
     ) = unpack_row(row)
     if type(md5) is bytes:
         md5 = md5.hex()
-    if type(hashed) is bytes:
-        hashed = hashed.hex()
+    if type(hash_value) is bytes:
+        hash_value = hash_value.hex()
     locations: list[Any] = []
-    for zone, store, key, *own in places:
-        at = {
+    for zone, store, key, *overrides in packed_locations:
+        location = {
             "size": size,
             "md5": md5,
-            "sha512": hashed,
+            "sha512": hash_value,
             "status": "active",
             "zone": zone,
             "store": spelled(store),
             "key": key.hex() if type(key) is bytes else key,
         }
-        if own:
-            at.update(own[0] or ())
-            if len(own) > 1:
-                at.update(size=own[1], md5=spelled(own[2]), sha512=spelled(own[3]), status=spelled(own[4]))
-        locations.append(at)
+        if overrides:
+            location.update(overrides[0] or ())
+            if len(overrides) > 1:
+                location.update(
+                    size=overrides[1],
+                    md5=spelled(overrides[2]),
+                    sha512=spelled(overrides[3]),
+                    status=spelled(overrides[4]),
+                )
+        locations.append(location)
     properties = dict(zip(map(spelled, names), map(spelled, values)))  # noqa: B905  # `strict` is slow
     if properties.get("owner_id", 0) is None:
         properties["owner_id"] = spelled(owner)
@@ -219,7 +224,7 @@ def unpack_image(row: bytes) -> Image:
     image["virtual_size"] = virtual_size
     image["checksum"] = md5
     image["os_hash_algo"] = spelled(algorithm)
-    image["os_hash_value"] = hashed
+    image["os_hash_value"] = hash_value
     image["protected"] = protected
     image["os_hidden"] = hidden
     image["created_at"] = created_at

@@ -146,7 +146,7 @@ _member = text(MEMBER_CHARS_MAX, empty=False)
 _MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": boolean}
 
 
-def _are_usual(properties: dict[Any, Any]) -> bool:
+def _pass_fast_check(properties: dict[Any, Any]) -> bool:
     """Return whether one fast check of all properties together shows them to be valid at every feature level.
 
     False means only that each property must be checked separately.
@@ -201,7 +201,7 @@ class ImageRules:
             raise Invalid(f"{name} names a tag twice")
 
     def properties(self, value: Any, name: str) -> None:
-        if type(value) is dict and len(value) <= self.items_max and _are_usual(value):
+        if type(value) is dict and len(value) <= self.items_max and _pass_fast_check(value):
             return
         self._check_items(value, name)
         for key, item in value.items():
@@ -281,7 +281,7 @@ WIDE = ImageRules(
     has_listed_in=True,
 )
 """The image limits from `WIDE_LEVEL` on, which admit what Glance accepts. The largest image fills half a log entry."""
-_OF_ZONES = replace(
+_IN_SESSIONS = replace(
     WIDE,
     attributes={
         **WIDE.attributes,
@@ -298,19 +298,19 @@ def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
     """
     if level < WIDE_LEVEL:
         return NARROW
-    return _OF_ZONES if in_session else WIDE
+    return _IN_SESSIONS if in_session else WIDE
 
 
 def canonical(spelling: str) -> str:
     """Return a UUID in lower case."""
-    return spelling.translate(_SMALL)
+    return spelling.translate(_TO_LOWER_CASE)
 
 
-_SMALL = str.maketrans("ABCDEF", "abcdef")
+_TO_LOWER_CASE = str.maketrans("ABCDEF", "abcdef")
 _TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
 _RECORD: Mapping[str, Check] = {
     "uuid": lambda value, name: uuid(canonical(value) if type(value) is str else value, name),
-    **_OF_ZONES.attributes,
+    **_IN_SESSIONS.attributes,
     "status": one_of(IMPORTED_STATUSES),
     **_TIMES,
     "tags": WIDE.tags,

@@ -110,7 +110,7 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
         if not ctx.head.is_first_release:
             locations.check_data(None, image)
     if "listed_in" in command:
-        _list_in(ctx, image, command["listed_in"])
+        _set_listed_in(ctx, image, command["listed_in"])
     save_new(ctx, command, image, command.get("number"), session)
     return _written(image)
 
@@ -129,7 +129,7 @@ def save_new(
     `like` is an earlier version of the image that the registry has lost. With it, the image keeps that version's server
     and replicas, and the caller must have checked the number.
     """
-    _plan(ctx, command, like, image)
+    _set_derived_fields(ctx, command, like, image)
     charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
     if number is not None and like is None:
         claim(ctx, command, number, session)
@@ -157,7 +157,7 @@ def save_new(
     _record(ctx, command, image, packed, [], None)
 
 
-def _plan(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
+def _set_derived_fields(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
     """Set the fields that the registry derives for an image before it is stored: `replication` and `backup_of`."""
     undeleted = command.get("undeleted") if command["op"] == "update_image" else None
     replication.plan(ctx, before, image, undeleted)
@@ -165,7 +165,7 @@ def _plan(ctx: Context, command: Command, before: Image | None, image: Image) ->
         backups.stamp(ctx, before, image, command.get("actor") or {})
 
 
-def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
+def _set_listed_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
     """Set the zones whose listings show the image; None means all zones. Refuse unknown and retired zones."""
     for zone in zones or ():
         require_zone(ctx, zone)
@@ -185,17 +185,17 @@ def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes
     packed = pack(image)
     if ctx.head.is_first_release:
         return packed
-    most = rules_at(ctx.head.level).image_bytes_max
-    while len(packed) > most:
+    limit = rules_at(ctx.head.level).image_bytes_max
+    while len(packed) > limit:
         listed = len(image["attribute_versions"].keys() - {OTHERS})
         if not listed:
             break
         _merge_attribute_versions(image, kept=listed // 2)
         packed = pack(image)
-    if len(packed) > most and (before is None or _content_bytes(image) > _content_bytes(before)):
+    if len(packed) > limit and (before is None or _content_bytes(image) > _content_bytes(before)):
         raise Refused(
             "invalid",
-            f"the image would have {len(packed)} bytes; {most} are allowed: remove properties, members or locations",
+            f"the image would have {len(packed)} bytes; {limit} are allowed: remove properties, members or locations",
         )
     return packed
 
@@ -257,11 +257,11 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
         tombstone: Tombstone | None = ctx.row(tombstone_key(number))
         if tombstone is None:
             _refuse_archived(ctx, ref, number)
-            raise Refused("image_not_found", f"no image has {_named(ref)}")
+            raise Refused("image_not_found", f"no image has {_describe_ref(ref)}")
         _require_same(tombstone, ref)
         raise Refused(
             "image_deleted",
-            f"the image with {_named(ref)} was deleted",
+            f"the image with {_describe_ref(ref)} was deleted",
             number=number,
             uuid=tombstone["uuid"],
             version=tombstone["version"],
@@ -278,7 +278,9 @@ def _refuse_archived(ctx: Context, ref: ImageRef, number: int) -> None:
         remains = archived.find(ctx.view, {"number": number})
     if remains is not None:
         _require_same(remains._asdict(), ref)
-        raise Refused("image_deleted", f"the image with {_named(ref)} was deleted", **remains._asdict(), version=None)
+        raise Refused(
+            "image_deleted", f"the image with {_describe_ref(ref)} was deleted", **remains._asdict(), version=None
+        )
 
 
 def _number_of(ctx: Context, ref: ImageRef, session: Session | None) -> int:
@@ -288,9 +290,9 @@ def _number_of(ctx: Context, ref: ImageRef, session: Session | None) -> int:
     if "uuid" not in ref:
         assert number is not None
         return number
-    found = ctx.get(uuid_key(ref["uuid"]))
-    if found is not None:
-        return int.from_bytes(found, "big")
+    packed_number = ctx.get(uuid_key(ref["uuid"]))
+    if packed_number is not None:
+        return int.from_bytes(packed_number, "big")
     # With a number, `_require_same` finds the mismatch.
     return NUMBER_MAX + 1 if number is None else number
 
@@ -310,13 +312,13 @@ def _require_same(image: Mapping[str, object], ref: ImageRef) -> None:
     if ref.get("number", image["number"]) != image["number"] or ref.get("uuid", image["uuid"]) != image["uuid"]:
         raise Refused(
             "image_mismatch",
-            f"{_named(ref)} are not the same image; name it by one of them",
+            f"{_describe_ref(ref)} are not the same image; name it by one of them",
             number=ref.get("number"),
             uuid=ref.get("uuid"),
         )
 
 
-def _named(ref: ImageRef) -> str:
+def _describe_ref(ref: ImageRef) -> str:
     return " and ".join(f"{kind} {value}" for kind, value in ref.items())
 
 
@@ -400,29 +402,33 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     image["members"] = before["members"].copy()
     image["attribute_versions"] = before["attribute_versions"].copy()
     if "listed_in" in wanted:
-        _list_in(ctx, image, wanted.pop("listed_in"))
+        _set_listed_in(ctx, image, wanted.pop("listed_in"))
     changed = _set(image, wanted)
     if unset:
         changed += _unset(image, unset, wanted)
-    changed += _move_locations(ctx, image, command)
+    changed += _change_locations(ctx, image, command)
     if "set_members" in command or "remove_members" in command:
         changed += _change_members(image["members"], command, ctx.time_us)
-    if "lost_with" in image and "locations" in changed and any(at["status"] == "active" for at in image["locations"]):
+    if (
+        "lost_with" in image
+        and "locations" in changed
+        and any(copy["status"] == "active" for copy in image["locations"])
+    ):
         del image["lost_with"]
-    _check_whole(ctx, before, image)
+    _check_updated(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         locations.check_last_copy(before, image)
     if ctx.head.level >= backups.LEVEL and "locations" in changed:
         servers.check_copies(before, image, command.get("actor") or {})
     if image.get("listed_in") != before.get("listed_in"):
         changed.append("listed_in")
-    _note_change(before, image, changed)
+    _update_import_flags(before, image, changed)
     keeps_date = changed == ["listed_in"] or ("imported" in image and "changed_here" not in image)
     save_changed(ctx, command, packed, before, image, changed, keeps_date=keeps_date)
     return _written(image)
 
 
-def _note_change(before: Image, image: Image, changed: list[str]) -> None:
+def _update_import_flags(before: Image, image: Image, changed: list[str]) -> None:
     """Update an image's import flags after a change: clear those that no longer hold, and set `changed_here`.
 
     Additional copies and changes of `listed_in` don't count as a user's change.
@@ -432,8 +438,8 @@ def _note_change(before: Image, image: Image, changed: list[str]) -> None:
     if image["locations"]:
         image.pop("without_data", None)
     if "imported" in image:
-        gone = {at["key"] for at in before["locations"]} - {at["key"] for at in image["locations"]}
-        if any(map(is_borrowed, gone)) or set(changed) - {"locations", "listed_in"}:
+        removed_keys = {copy["key"] for copy in before["locations"]} - {copy["key"] for copy in image["locations"]}
+        if any(map(is_borrowed, removed_keys)) or set(changed) - {"locations", "listed_in"}:
             image["changed_here"] = True
 
 
@@ -464,7 +470,7 @@ def save_changed(
     given, the image takes its server and replicas from that version instead of `before`. Then quotas are not enforced,
     and no later update conflicts with this change.
     """
-    _plan(ctx, command, like or before, image)
+    _set_derived_fields(ctx, command, like or before, image)
     is_import = command["op"] in IMPORT_OPS or like is not None
     charged = charges(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
@@ -560,7 +566,7 @@ def _unset(image: Image, unset: list[str], wanted: dict[str, Any]) -> list[str]:
     return [name for name in unset if image["properties"].pop(name[len(PROPERTY_PREFIX) :], None) is not None]
 
 
-def _move_locations(ctx: Context, image: Image, command: UpdateImage) -> list[str]:
+def _change_locations(ctx: Context, image: Image, command: UpdateImage) -> list[str]:
     new = command.get("add_locations") or ()
     gone = command.get("remove_locations") or ()
     before = image["locations"]
@@ -590,7 +596,7 @@ def _change_members(members: dict[str, Member], command: UpdateImage, now_us: in
     return [MEMBER_PREFIX + project for project in changed]
 
 
-def _check_whole(ctx: Context, before: Image, image: Image) -> None:
+def _check_updated(ctx: Context, before: Image, image: Image) -> None:
     """Refuse an update whose result is invalid, such as a forbidden status transition, changed data or exceeded
     limit.
     """

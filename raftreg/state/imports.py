@@ -62,7 +62,7 @@ from raftreg.state.zones import refuse_retired, require_zone
 
 _WITH_DATA = ("active", "deactivated")
 _HASHES = ("checksum", "os_hash_algo", "os_hash_value")
-_PECULIAR = ("spelling", "ownerless", "without_data")
+_GLANCE_QUIRKS = ("spelling", "ownerless", "without_data")
 _COMPARED = (*ATTRIBUTES, "created_at", "updated_at", "tags")
 _SET_BY_GLANCE = ("created_at", "updated_at", "size", "virtual_size", *_HASHES)
 
@@ -91,7 +91,7 @@ def import_image(ctx: Context, command: ImportImage) -> ImportStep:
     was_marked = before is not None and command["zone"] in before.get("imported", ())
     if command["zone"] in image.get("imported", ()) and not was_marked:
         ctx.insert(import_key(command["zone"], image["uuid"]), pack(image["number"]))
-    return _step(ctx, image["uuid"], image["number"], outcome, differs)
+    return _step_result(ctx, image["uuid"], image["number"], outcome, differs)
 
 
 def try_import(view: View, command: ImportImage) -> ImportStep:
@@ -100,7 +100,7 @@ def try_import(view: View, command: ImportImage) -> ImportStep:
     outcome, before, image, differs = _plan(ctx, command)
     charges(ctx, before, image, by_quota=False)
     images.packed_row(ctx, image, before)
-    return _step(ctx, image["uuid"], image["number"] or None, outcome, differs)
+    return _step_result(ctx, image["uuid"], image["number"] or None, outcome, differs)
 
 
 def _plan(ctx: Context, command: ImportImage) -> _Plan:
@@ -112,17 +112,17 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
     record = _image_of(ctx, command)
     taken = ctx.get(uuid_key(record["uuid"]))
     if taken is None and archived.by_uuid(ctx.view, record["uuid"]) is None and not command.get("exported"):
-        return _Plan("created", None, _with_copies(ctx, None, record, given), [])
+        return _Plan("created", None, _add_copies(ctx, None, record, given), [])
     _, before = images.find_image(ctx, {"uuid": record["uuid"]}, None)
     if command.get("exported"):
-        return _exported(ctx, command, before, record)
+        return _plan_exported(ctx, command, before, record)
     start = before
     if command.get("replace") and before["home_zone"] == zone:
-        start = _joined(_lent(ctx, command, before), command)
+        start = _with_import_joined(_with_borrowed_keys(ctx, command, before), command)
         start.pop("changed_here", None)
     mark = start.get("imported", {}).get(zone)
     if mark is None or before["home_zone"] != zone:
-        return _merge(ctx, command, before, record)
+        return _plan_merge(ctx, command, before, record)
     if "changed_here" in start:
         if mark != command["mark"]:
             raise Refused(
@@ -131,21 +131,21 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
                 attributes=_differences(before, record),
             )
         return _Plan("unchanged", before, before, [])
-    image = _with_copies(ctx, start, _marked(_following(start, record), command), given)
+    image = _add_copies(ctx, start, _marked(_updated_from(start, record), command), given)
     return _Plan("unchanged" if image == before else "updated", before, image, [])
 
 
-def _exported(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
+def _plan_exported(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
     """Plan the import of `record`, which an export of the image `before` has created in Glance.
 
     If the exporting zone is the image's home, the image is flagged `changed_here` as long as it differs from the
     record.
     """
     zone = command["zone"]
-    image = _lent(ctx, command, before)
+    image = _with_borrowed_keys(ctx, command, before)
     differs = [name for name in _differences(_exportable(before), _exportable(record)) if name not in _SET_BY_GLANCE]
     if before["home_zone"] == zone or zone in before.get("imported", ()):
-        image = _joined(image, command)
+        image = _with_import_joined(image, command)
     if before["home_zone"] == zone and differs:
         image["changed_here"] = True
     elif before["home_zone"] == zone:
@@ -163,12 +163,12 @@ def _exportable(image: Image) -> Mapping[str, Any]:
     return {
         **image,
         "tags": sorted(image["tags"]),
-        "members": {name: one["status"] for name, one in members.items()},
+        "members": {name: member["status"] for name, member in members.items()},
         "properties": {name: value for name, value in image["properties"].items() if not name.startswith("os_glance")},
     }
 
 
-def _joined(before: Image, command: ImportImage) -> Image:
+def _with_import_joined(before: Image, command: ImportImage) -> Image:
     """Return a copy of the image that is marked as an unfinished import of the command's zone.
 
     If that zone was not importing the image yet, the copy is also flagged as `exported`.
@@ -181,14 +181,14 @@ def _joined(before: Image, command: ImportImage) -> Image:
     return image
 
 
-def _lent(ctx: Context, command: ImportImage, before: Image) -> Image:
+def _with_borrowed_keys(ctx: Context, command: ImportImage, before: Image) -> Image:
     """Return a copy of the image in which the zone's data that the command assigns to Glance have `borrowed` keys."""
-    named = (at["key"] for at in command["image"].get("locations", ()) if is_borrowed(at["key"]))
+    named = (copy["key"] for copy in command["image"].get("locations", ()) if is_borrowed(copy["key"]))
     keys = {key.replace(".borrowed.", ".owned.", 1): key for key in named}
     zone = command["zone"]
     return {
         **before,
-        "locations": [_renamed(ctx, at, keys) if at["zone"] == zone else at for at in before["locations"]],
+        "locations": [_renamed(ctx, copy, keys) if copy["zone"] == zone else copy for copy in before["locations"]],
     }
 
 
@@ -222,15 +222,19 @@ def _image_of(ctx: Context, command: ImportImage) -> Image:
     return cast(Image, image)
 
 
-def _following(before: Image, record: Image) -> Image:
+def _updated_from(before: Image, record: Image) -> Image:
     """Return the image updated from Glance's `record`, keeping hashes that were computed here and that Glance lacks.
 
     Raises Refused if Glance has other data now, or if the owner changes while several zones import the image.
     """
     fields: Mapping[str, Any] = record
-    taken = {name: fields[name] for name in (*_COMPARED, "properties", "members", *_PECULIAR) if name in fields}
+    taken = {name: fields[name] for name in (*_COMPARED, "properties", "members", *_GLANCE_QUIRKS) if name in fields}
     if before["status"] in _WITH_DATA and before["locations"]:
-        if record["status"] not in _WITH_DATA or record["size"] != before["size"] or not all(_hashes(before, record)):
+        if (
+            record["status"] not in _WITH_DATA
+            or record["size"] != before["size"]
+            or not all(_compare_hashes(before, record))
+        ):
             raise Refused("data_already_there", "the image has other data in Glance now; withdraw it, and import again")
         if record["checksum"] is None:
             del taken["checksum"]
@@ -238,10 +242,10 @@ def _following(before: Image, record: Image) -> Image:
             del taken["os_hash_algo"], taken["os_hash_value"]
     if len(before["imported"]) > 1 and record["owner"] != before["owner"]:
         raise Refused("uuid_taken", "the image has another owner in Glance now, and another zone has imported it too")
-    return cast(Image, {name: value for name, value in before.items() if name not in _PECULIAR} | taken)
+    return cast(Image, {name: value for name, value in before.items() if name not in _GLANCE_QUIRKS} | taken)
 
 
-def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
+def _plan_merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
     """Plan the import of a record whose UUID belongs to an existing image that this zone's Glance does not control.
 
     The zone only adds its copies and its listing. Raises Refused unless both are evidently the same image.
@@ -249,15 +253,15 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     zone = command["zone"]
     given = command["image"].get("locations", [])
     is_new = zone not in before.get("imported", ())
-    here = {_place(location) for location in before["locations"] if location["zone"] == zone}
-    exists = is_new and (before["home_zone"] == zone or any(_place(location) in here for location in given))
+    here = {_store_and_name(location) for location in before["locations"] if location["zone"] == zone}
+    exists = is_new and (before["home_zone"] == zone or any(_store_and_name(location) in here for location in given))
     differs = _differences(before, record)
-    hashes = list(_hashes(before, record))
+    hashes = list(_compare_hashes(before, record))
     wrong: list[str] = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
     if not all(hashes):
         wrong.append("hash")
     is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
-    if wrong or not (exists or is_proven or _is_of_one_glance(ctx, command, before, record)):
+    if wrong or not (exists or is_proven or _is_from_same_glance(ctx, command, before, record)):
         why = f"another {' and '.join(wrong)}" if wrong else "no hash shows that both have the same data"
         raise Refused(
             "uuid_taken",
@@ -275,7 +279,7 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
         image["listed_in"] = [*image["listed_in"], zone]
     if max(len(image["imported"]), len(image.get("listed_in", ()))) > LISTING_ZONES_MAX:
         raise Refused("invalid", f"{LISTING_ZONES_MAX} zones have this image; finish their imports and make it global")
-    image = _with_copies(ctx, before, image, given)
+    image = _add_copies(ctx, before, image, given)
     is_first = "without_data" in before and image["locations"] and "outlives_import" not in image
     if is_first and ctx.head.level >= places.LEVEL and before["created_at"] == record["created_at"]:
         image["home_zone"] = zone  # otherwise its only data would count as a copy in another zone
@@ -284,7 +288,7 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     return _Plan("unchanged" if image == before else "updated", before, image, differs)
 
 
-def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record: Image) -> bool:
+def _is_from_same_glance(ctx: Context, command: ImportImage, before: Image, record: Image) -> bool:
     """Return whether the existing image and the record evidently come from the same Glance.
 
     They do if a zone has imported an identical record, or if creation time and status match and the image already has
@@ -292,7 +296,7 @@ def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record:
     """
     is_alike = (before["created_at"], before["status"]) == (record["created_at"], record["status"])
     is_same = is_alike and all(
-        any(at["key"] == new["key"] or places.is_same_object(ctx.view, at, new) for at in before["locations"])
+        any(old["key"] == new["key"] or places.is_same_object(ctx.view, old, new) for old in before["locations"])
         for new in command["image"].get("locations", ())
     )
     return ctx.head.level >= places.LEVEL and (is_same or command["mark"] in before.get("imported", {}).values())
@@ -304,11 +308,11 @@ def _marked(image: Image, command: ImportImage) -> Image:
     """
     zone = command["zone"]
     named = {location["key"] for location in command["image"].get("locations", ())}
-    kept = [one for one in image["locations"] if one["key"] in named or not _is_borrowed_in(zone, one)]
+    kept = [copy for copy in image["locations"] if copy["key"] in named or not _is_borrowed_in(zone, copy)]
     return {**image, "imported": {**image.get("imported", {}), zone: command["mark"]}, "locations": kept}
 
 
-def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[NewLocation]) -> Image:
+def _add_copies(ctx: Context, before: Image | None, image: Image, given: list[NewLocation]) -> Image:
     """Add the `given` locations to `image`, and return it. Their missing sizes and hashes are taken from the image."""
     had_data = before is not None and before["status"] in _WITH_DATA
     present = {location["key"]: location["zone"] for location in image["locations"]}
@@ -332,15 +336,15 @@ def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[N
     return image
 
 
-def _hashes(one: Image, other: Image) -> Iterator[bool]:
+def _compare_hashes(image: Image, other: Image) -> Iterator[bool]:
     """Compare the hashes of two images: yield whether they are equal, for each algorithm that both images have."""
-    pairs = [(one["checksum"], other["checksum"]), (locations.sha512_of(one), locations.sha512_of(other))]
-    if one["os_hash_algo"] == other["os_hash_algo"]:
-        pairs.append((one["os_hash_value"], other["os_hash_value"]))
+    pairs = [(image["checksum"], other["checksum"]), (locations.sha512_of(image), locations.sha512_of(other))]
+    if image["os_hash_algo"] == other["os_hash_algo"]:
+        pairs.append((image["os_hash_value"], other["os_hash_value"]))
     return (first == second for first, second in pairs if first and second)
 
 
-def _place(location: Location | NewLocation) -> tuple[str, str]:
+def _store_and_name(location: Location | NewLocation) -> tuple[str, str]:
     """Return a location's data store and object name, which stay the same when borrowed data become owned."""
     return location["store"], location["key"].partition(".")[2].partition(".")[2] or location["key"]
 
@@ -349,22 +353,22 @@ def _is_borrowed_in(zone: str, location: Location) -> bool:
     return location["zone"] == zone and is_borrowed(location["key"])
 
 
-def _differences(one: Mapping[str, Any], other: Mapping[str, Any], more: tuple[str, ...] = ()) -> list[str]:
+def _differences(old: Mapping[str, Any], new: Mapping[str, Any], more: tuple[str, ...] = ()) -> list[str]:
     """Return the names of the attributes, properties and members in which two images differ, as in change records."""
-    names = [name for name in (*_COMPARED, *more) if one.get(name) != other.get(name)]
+    names = [name for name in (*_COMPARED, *more) if old.get(name) != new.get(name)]
     for prefix, part in ((PROPERTY_PREFIX, "properties"), (MEMBER_PREFIX, "members")):
-        names += [prefix + name for name in one[part] | other[part] if one[part].get(name) != other[part].get(name)]
+        names += [prefix + name for name in old[part] | new[part] if old[part].get(name) != new[part].get(name)]
     return names
 
 
 def _save(ctx: Context, command: ImportImage | WithdrawImport | FinishImport, before: Image, image: Image) -> None:
     packed = ctx.get(image_key(before["number"]))
     assert packed is not None
-    changed = _differences(before, image, ("home_zone", "locations", "listed_in", "imported", *_PECULIAR))
+    changed = _differences(before, image, ("home_zone", "locations", "listed_in", "imported", *_GLANCE_QUIRKS))
     images.save_changed(ctx, command, packed, before, image, changed, keeps_date=True)
 
 
-def _step(
+def _step_result(
     ctx: Context, uuid: str, number: int | None, outcome: ImportOutcome, differs: list[str] | None = None
 ) -> ImportStep:
     return {"uuid": uuid, "number": number, "outcome": outcome, "differs": differs or [], "revision": ctx.head.revision}
@@ -382,7 +386,7 @@ def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
     uuid = command["uuid"]
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:
-        return _step(ctx, uuid, None, "unchanged")
+        return _step_result(ctx, uuid, None, "unchanged")
     before = read_image(ctx.view, number)
     if before is None:
         tombstone: Tombstone = ctx.row(tombstone_key(number))
@@ -391,10 +395,12 @@ def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
     else:
         image = _unmarked({**before, "outlives_import": True}, zone)
         keys = command.get("keys", {})
-        image["locations"] = [_renamed(ctx, one, keys) if one["zone"] == zone else one for one in image["locations"]]
+        image["locations"] = [
+            _renamed(ctx, copy, keys) if copy["zone"] == zone else copy for copy in image["locations"]
+        ]
         _save(ctx, command, before, image)
     ctx.delete(import_key(zone, uuid))
-    return _step(ctx, uuid, number, "finished")
+    return _step_result(ctx, uuid, number, "finished")
 
 
 def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Location:
@@ -417,10 +423,10 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
     refuse_retired(ctx, zone)
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:
-        return _step(ctx, uuid, None, "unchanged")
+        return _step_result(ctx, uuid, None, "unchanged")
     image = read_image(ctx.view, number)
     if image is not None and (len(image["imported"]) > 1 or "outlives_import" in image):
-        _save(ctx, command, image, _without_part(ctx.view, image, zone))
+        _save(ctx, command, image, _without_zone(ctx.view, image, zone))
     elif (image is None or "changed_here" in image) and not command.get("force"):
         done = "deleted" if image is None else "changed"
         raise Refused("changed_here", f"a user has {done} the image here; export that first, or withdraw it by force")
@@ -432,7 +438,7 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
             servers.follow(ctx, image, None)
         _forget(ctx, command, image, audience(image, ctx.head.level))
     ctx.delete(import_key(zone, uuid))
-    return _step(ctx, uuid, number, "withdrawn")
+    return _step_result(ctx, uuid, number, "withdrawn")
 
 
 def _unmarked(before: Image, zone: str) -> Image:
@@ -447,7 +453,7 @@ def _unmarked(before: Image, zone: str) -> Image:
     return image
 
 
-def _without_part(view: View, before: Image, zone: str) -> Image:
+def _without_zone(view: View, before: Image, zone: str) -> Image:
     """Return a copy of the image without the zone's import and borrowed data, and with another home zone if
     possible.
     """
@@ -511,7 +517,7 @@ def unfinished(
             "number": row["number"],
             "mark": marks.get(zone),
             "state": "imported",
-            "locations": [at for at in row["locations"] if at["zone"] == zone and "prefetched" not in at],
+            "locations": [copy for copy in row["locations"] if copy["zone"] == zone and "prefetched" not in copy],
         }
         if not live:
             item["state"] = "deleted"

@@ -53,7 +53,7 @@ _BY_NAME = {"private": b"e0", "shared": b"e1", "community": b"e2", "public": b"e
 _OF_ALL = {"created_at": b"a", "size": b"b", "updated_at": b"c"}
 _OF_OWNER = {"created_at": b"f", "name": b"g", "size": b"h", "updated_at": b"i"}
 _OF_VALUES = {"tag": b"k", "member": b"l", "member_status": b"m", "listed_in": b"n", "held_by": b"o"}
-_sources = itemgetter("tags", "members", "visibility", "created_at")
+_many_valued_sources = itemgetter("tags", "members", "visibility", "created_at")
 _HOME = b"1"
 _DATA = b"2"
 _BOTH = b"3"
@@ -99,7 +99,7 @@ def _hashed(value: str) -> bytes:
 
 
 @lru_cache(maxsize=16)  # apply looks for a new key, then writes it
-def _of_data(key: str) -> bytes:
+def _data_key_prefix(key: str) -> bytes:
     """Return the index prefix for a data key.
 
     The hash is cryptographic because apply reads all images under the prefix, so collisions must be hard to produce.
@@ -108,7 +108,7 @@ def _of_data(key: str) -> bytes:
 
 
 @lru_cache(maxsize=1024)
-def _of_kind(*kind: str | None) -> bytes:
+def _kind_prefix(*kind: str | None) -> bytes:
     return b"d" + pack([*map(short, kind)])[1:]
 
 
@@ -124,7 +124,7 @@ def compact_keys(image: Image) -> list[bytes]:
 
 def data_keys(image: Image) -> list[bytes]:
     """Return the compact index keys through which the image is found by the keys of its data."""
-    return [_of_data(at["key"]) + _number(image["number"]) for at in image["locations"]]
+    return [_data_key_prefix(location["key"]) + _number(image["number"]) for location in image["locations"]]
 
 
 def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[bytes], Iterable[bytes]]:
@@ -137,13 +137,15 @@ def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[byte
         gained = _listing_keys(after) if after else ()
         return lost, gained
     # Tags and members can have thousands of keys.
-    of_values = _sources(before) != _sources(after) or before.get("listed_in") != after.get("listed_in")
-    old = set(_listing_keys(before, of_values))
-    new = set(_listing_keys(after, of_values))
+    with_many_valued = _many_valued_sources(before) != _many_valued_sources(after) or before.get(
+        "listed_in"
+    ) != after.get("listed_in")
+    old = set(_listing_keys(before, with_many_valued))
+    new = set(_listing_keys(after, with_many_valued))
     return old - new, new - old
 
 
-def _listing_keys(image: Image, of_values: bool = True) -> list[bytes]:
+def _listing_keys(image: Image, with_many_valued: bool = True) -> list[bytes]:
     end = _end(image)
     owner = image["owner"]
     home = image["home_zone"]
@@ -151,31 +153,31 @@ def _listing_keys(image: Image, of_values: bool = True) -> list[bytes]:
     size = _size(image["size"]) + end
     updated = _time(image["updated_at"]) + end
     visibility = image["visibility"]
-    kind = _of_kind(image["status"], visibility, image["disk_format"], image["container_format"])
+    kind = _kind_prefix(image["status"], visibility, image["disk_format"], image["container_format"])
     keys = [b"a" + end, b"b" + size, b"c" + updated, kind + end, _BY_NAME[visibility] + name]
     if owner is not None:
-        of = _hashed(owner)
-        keys += b"f" + of + end, b"g" + of + name, b"h" + of + size, b"i" + of + updated
+        hashed = _hashed(owner)
+        keys += b"f" + hashed + end, b"g" + hashed + name, b"h" + hashed + size, b"i" + hashed + updated
     roles = {} if home is None else {_hashed(home): _HOME}
     holders: list[str | None] = [*image["replication"]["zones"]] if "replication" in image else []
-    for at in image["locations"]:
-        holders.append(at["zone"])
-        if at["status"] == "active" and at["zone"] is not None:
-            of = _hashed(at["zone"])
-            roles[of] = _DATA if roles.get(of, _DATA) == _DATA else _BOTH
-    for of, role in roles.items():
-        keys.append(b"j" + of + role + end)
+    for location in image["locations"]:
+        holders.append(location["zone"])
+        if location["status"] == "active" and location["zone"] is not None:
+            hashed = _hashed(location["zone"])
+            roles[hashed] = _DATA if roles.get(hashed, _DATA) == _DATA else _BOTH
+    for hashed, role in roles.items():
+        keys.append(b"j" + hashed + role + end)
     if owner is None or "ownerless" in image:
         holders.append(ANY_ZONE)
     for zone in holders:  # `held_by`: zones beside its home that have a copy of the image, or are to get one
         if zone is not None and zone != home:
             keys.append(b"o" + _hashed(zone) + end)
-    if of_values and (image["tags"] or image["members"] or "listed_in" in image):
-        keys += _keys_of_values(image, end)
+    if with_many_valued and (image["tags"] or image["members"] or "listed_in" in image):
+        keys += _many_valued_keys(image, end)
     return keys
 
 
-def _keys_of_values(image: Image, end: bytes) -> Iterator[bytes]:
+def _many_valued_keys(image: Image, end: bytes) -> Iterator[bytes]:
     for scope in ("tag", "member", "member_status", "listed_in"):
         for value in MANY_VALUED[scope](image):
             yield _OF_VALUES[scope] + _hashed(value) + end
@@ -282,10 +284,10 @@ class _Compact(Layout):
             if index.sort != "name":
                 return [_OF_ALL[index.sort]]
             return [prefix for name, prefix in _BY_NAME.items() if equal.get("visibility", name) == name]
-        of = _hashed(equal[scope])
+        hashed = _hashed(equal[scope])
         if scope in ("home_zone", "data_zone"):
-            return [b"j" + of + (_HOME if scope == "home_zone" else _DATA), b"j" + of + _BOTH]
-        return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + of]
+            return [b"j" + hashed + (_HOME if scope == "home_zone" else _DATA), b"j" + hashed + _BOTH]
+        return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + hashed]
 
     def lists(self, view: View, name: str, value: Any) -> list[bytes]:
         """Return the key prefixes under which images with this value are indexed. This layout also supports
@@ -294,12 +296,12 @@ class _Compact(Layout):
         return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().lists(view, name, value)
 
     def number_with_data(self, view: View, key: str) -> int | None:
-        prefix = _of_data(key)
+        prefix = _data_key_prefix(key)
         if not view.first_key(prefix).startswith(prefix):
             return None
         # Release 32406e3 let several images name a key. It belongs to the oldest.
         images = (read_image(view, self.number(row)) for row, _ in view.scan(prefix, prefix + b"\xff" * 8))
-        ends = [_end(image) for image in images if image and any(at["key"] == key for at in image["locations"])]
+        ends = [_end(image) for image in images if image and any(copy["key"] == key for copy in image["locations"])]
         return self.number(min(ends)) if ends else None
 
 

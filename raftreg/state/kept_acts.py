@@ -21,9 +21,9 @@ Acts = Sequence[Sequence[Any]]
 def read(view: View, number: int) -> tuple[Acts, int]:
     """Return the stored history of an image, and the size in bytes of the row that `write` would replace."""
     row = view.get(image_key(number))
-    own = view.get(history_key(number))
-    if own is not None:
-        return unpack(own), len(own)
+    history_row = view.get(history_key(number))
+    if history_row is not None:
+        return unpack(history_row), len(history_row)
     if row is not None and is_compact(row):
         return in_row(row), len(row)
     return [], 0
@@ -59,7 +59,7 @@ def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
     return with_history(new, history)
 
 
-def _before_first(row: bytes) -> tuple[int, int, tuple[Any, ...]]:
+def _delta_base(row: bytes) -> tuple[int, int, tuple[Any, ...]]:
     """Return the revision, time and trailing fields relative to which the first history event in a row is encoded."""
     time, user, project, zone = origin_in(row)
     return 0, time, (user, project, zone, None, 0, None)
@@ -71,19 +71,19 @@ def _packed_for(row: bytes, acts: Acts) -> bytes:
     Revision and time are stored as differences from the previous event. Trailing fields that equal the previous event's
     are omitted.
     """
-    found = []
-    last_revision, last_time, last = _before_first(row)
+    encoded = []
+    last_revision, last_time, last = _delta_base(row)
     for revision, time, act, detail, user, project, zone, certificate, request, more, until in acts:
-        rest = (short(user), short(project), zone, certificate, more, until)
-        count = 0 if rest == last else len(rest)
-        while count and rest[count - 1] == last[count - 1]:
+        trailing = (short(user), short(project), zone, certificate, more, until)
+        count = 0 if trailing == last else len(trailing)
+        while count and trailing[count - 1] == last[count - 1]:
             count -= 1
-        own = (revision - last_revision, time - last_time, short(act), short(detail), short(request))
-        found.append(own + rest[:count])
+        leading = (revision - last_revision, time - last_time, short(act), short(detail), short(request))
+        encoded.append(leading + trailing[:count])
         last_revision = revision
         last_time = time
-        last = rest
-    packed = pack(found)
+        last = trailing
+    packed = pack(encoded)
     return packed if len(packed) <= HISTORY_BYTES_MAX else b""
 
 
@@ -92,12 +92,12 @@ def in_row(row: bytes) -> Acts:
     if not (packed := history_in(row)):
         return []
     acts = []
-    revision, time, last = _before_first(row)
+    revision, time, last = _delta_base(row)
     for revisions, passed, act, detail, request, *rest in unpack(packed):
         revision += revisions
         time += passed
         last = (*rest, *last[len(rest) :])
         user, project, zone, certificate, more, until = last
-        who = (spelled(user), spelled(project), zone, certificate, spelled(request))
-        acts.append([revision, time, spelled(act), spelled(detail), *who, more, until])
+        actor_fields = (spelled(user), spelled(project), zone, certificate, spelled(request))
+        acts.append([revision, time, spelled(act), spelled(detail), *actor_fields, more, until])
     return acts

@@ -18,8 +18,8 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
 
     Raises Refused, for example if the hashes contradict those that the image has.
     """
-    key, md5, sha512 = _measured(command)
-    old = next((at for at in before["locations"] if at["key"] == key), None)
+    key, md5, sha512 = _key_and_hashes(command)
+    old = next((location for location in before["locations"] if location["key"] == key), None)
     if old is None or before["status"] not in ("active", "deactivated"):
         raise Refused("invalid", f"the image has no data under key {key}")
     locations.check_right((command.get("actor") or {}).get("zone"), old, "changed")
@@ -37,7 +37,7 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
         **before,
         "checksum": before["checksum"] or md5,
         "attribute_versions": dict(before["attribute_versions"]),
-        "locations": [new if at is old else at for at in before["locations"]],
+        "locations": [new if location is old else location for location in before["locations"]],
     }
     if not image["os_hash_value"]:
         image["os_hash_algo"] = "sha512"
@@ -45,7 +45,7 @@ def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
     return image, [name for name in (*_ATTRIBUTES, "locations") if image.get(name) != before.get(name)]
 
 
-def _measured(command: UpdateImage) -> tuple[str, str, str]:
+def _key_and_hashes(command: UpdateImage) -> tuple[str, str, str]:
     """Return the key, md5 and sha512 of the command's single location. Refuse a command with any other change.
 
     The command's `set` may repeat the hashes, as the sender shows them while the write is pending. That has no effect.

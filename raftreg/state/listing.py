@@ -102,7 +102,7 @@ class _Path:
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _Filters:
     """The parsed filters of a listing: equality filters, ranges by name, and a predicate that checks all filters."""
 
     equal: tuple[tuple[str, Any], ...]
@@ -135,19 +135,19 @@ def list_images(
     """
     if sort not in SORT_KEYS:
         raise errors.BadRequest(f"images are not sorted by {sort[:40]!r}; use one of {', '.join(SORT_KEYS)}")
-    wanted = _wanted(view, filters)
-    after = _row(view, marker) if isinstance(marker, int) else marker
+    wanted = _parse_filters(view, filters)
+    after = _marker_row(view, marker) if isinstance(marker, int) else marker
     if limit <= 0:
         return [], None
     layout = layout_of(view)
     path = min(_paths(layout, wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
-    few = _few(view, layout, wanted, path)
+    few = _read_few_matches(view, layout, wanted, path)
     if few is not None:
         return _page_of(few, path, after, descending, limit)
     return _page_along(view, layout, path, wanted, after, descending, limit)
 
 
-def _row(view: View, marker: int) -> Image | Tombstone:
+def _marker_row(view: View, marker: int) -> Image | Tombstone:
     if (image := read_image(view, marker)) is not None:
         return image
     value = view.get(tombstone_key(marker))
@@ -164,7 +164,7 @@ def _page_along(
     view: View,
     layout: Layout,
     path: _Path,
-    wanted: _Wanted,
+    wanted: _Filters,
     after: Image | Tombstone | None,
     descending: bool,
     limit: int,
@@ -181,7 +181,7 @@ def _page_along(
         runs = [Run(path.source)]
         lists = []
         number_of = int.from_bytes
-    rows = heapq.merge(*(_places(view, run, start, end, descending) for run in runs), reverse=descending)
+    rows = heapq.merge(*(_scan_run(view, run, start, end, descending) for run in runs), reverse=descending)
     for scanned, (place, value) in enumerate(rows):
         if len(page) == limit or scanned == SCAN_ROWS_MAX:
             return page, number
@@ -194,7 +194,7 @@ def _page_along(
     return page, None
 
 
-def _places(view: View, run: Run, start: bytes, end: bytes, descending: bool) -> Iterator[tuple[bytes, bytes]]:
+def _scan_run(view: View, run: Run, start: bytes, end: bytes, descending: bool) -> Iterator[tuple[bytes, bytes]]:
     """Yield the sort position and value of each row in `run` whose position is at least `start` and below `end`."""
     prefix, lead = run
 
@@ -207,7 +207,7 @@ def _places(view: View, run: Run, start: bytes, end: bytes, descending: bool) ->
         yield lead + key[len(prefix) :], value
 
 
-def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Wanted) -> list[list[bytes]]:
+def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Filters) -> list[list[bytes]]:
     """Return the index prefixes of each filter that the path does not cover.
 
     Looking up an image there is cheaper than reading and decoding it.
@@ -229,17 +229,17 @@ def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
 # -- few images ---------------------------------------------------------------------------------------------------
 
 
-def _few(view: View, layout: Layout, wanted: _Wanted, path: _Path) -> list[Image] | None:
+def _read_few_matches(view: View, layout: Layout, wanted: _Filters, path: _Path) -> list[Image] | None:
     """Return all matching images if a filter that `path` does not cover leaves few enough to sort; otherwise None."""
     best = min(path.ranks, default=_NO_RANK)
     name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), ("", None))
     if name not in LISTED:
         return None
-    most = SCAN_ROWS_MAX if name in _SELECTIVE else RARE_ROWS_MAX
+    rows_max = SCAN_ROWS_MAX if name in _SELECTIVE else RARE_ROWS_MAX
     keys: list[bytes] = []
     for prefix in layout.lists(view, name, value):
         for key, _ in view.scan(prefix, prefix + b"\xff"):
-            if len(keys) == most:
+            if len(keys) == rows_max:
                 return None
             keys.append(key)
     images = (read_image(view, layout.number(key)) for key in keys)
@@ -264,7 +264,7 @@ def _page_of(
 # -- paths --------------------------------------------------------------------------------------------------------
 
 
-def _paths(layout: Layout, wanted: _Wanted, sort: str) -> Iterator[_Path]:
+def _paths(layout: Layout, wanted: _Filters, sort: str) -> Iterator[_Path]:
     """Yield each access path that reads images in the order `sort` and can be used with these filters."""
     if sort == "uuid":
         yield _Path(UUIDS, lambda row: uuid_bytes(row["uuid"]), end=b"\xff" * 17)  # a UUID may begin with 0xff
@@ -283,7 +283,7 @@ def _paths(layout: Layout, wanted: _Wanted, sort: str) -> Iterator[_Path]:
             yield _Path(index, lambda row: layout.place(row, sort), ranks, *_bounds(layout, wanted, sort))
 
 
-def _bounds(layout: Layout, wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
+def _bounds(layout: Layout, wanted: _Filters, sort: str) -> tuple[bytes, bytes]:
     least, most = wanted.between.get(sort, (None, None))
     if (least, most) == (None, None):
         return b"", b"\xff"
@@ -296,7 +296,7 @@ def _bounds(layout: Layout, wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
 # -- filters ------------------------------------------------------------------------------------------------------
 
 
-def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
+def _parse_filters(view: View, filters: dict[str, Any]) -> _Filters:
     given = dict(filters)
     reach = Reach(view) if given.pop("lost", False) else None
     tags = list(given.pop("tags", ()))
@@ -322,7 +322,7 @@ def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
             and not (reach is not None and reach.has_data(image))
         )
 
-    return _Wanted(tuple(equal), between, matches)
+    return _Filters(tuple(equal), between, matches)
 
 
 class Reach:

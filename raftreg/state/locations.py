@@ -35,7 +35,9 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
             check_right(zone, old, "changed")
         elif ctx.layout.number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
-        elif twin := places.twin_of(ctx.view, given, (at for at in by_key.values() if at["zone"] != given["zone"])):
+        elif twin := places.twin_of(
+            ctx.view, given, (copy for copy in by_key.values() if copy["zone"] != given["zone"])
+        ):
             message = f"zone {twin['zone']} has this very object already, in its store {twin['store']}"
             raise Refused("data_key_taken", message, key=key)
         by_key[key] = _location(given, zone, old)
@@ -62,7 +64,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
     return location
 
 
-def check_right(zone: str | None, location: Location, what: str) -> None:
+def check_right(zone: str | None, location: Location, verb: str) -> None:
     """Refuse the change or removal of a location by a gateway whose zone neither has the copy nor has placed it.
 
     `zone` is the zone of the sending gateway, or None for an operator, who may change any location.
@@ -71,7 +73,7 @@ def check_right(zone: str | None, location: Location, what: str) -> None:
         return
     raise Refused(
         "forbidden",
-        f"the copy in zone {location['zone']} can be {what} by a gateway of that zone only, not by one of {zone}",
+        f"the copy in zone {location['zone']} can be {verb} by a gateway of that zone only, not by one of {zone}",
         key=location["key"],
         zone=location["zone"],
     )
@@ -100,7 +102,7 @@ def check_last_copy(before: Image, image: Image) -> None:
 def sha512_of(image: Image) -> str | None:
     """Return the sha512 of the image's data, if known: from the image, or else from its locations, which must agree."""
     sha512 = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
-    return sha512 or next((at["sha512"] for at in image["locations"] if at["sha512"] is not None), None)
+    return sha512 or next((copy["sha512"] for copy in image["locations"] if copy["sha512"] is not None), None)
 
 
 def check_data(before: Image | None, image: Image) -> None:

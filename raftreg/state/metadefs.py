@@ -17,10 +17,10 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
     definition = command["definition"]
     base = command.get("base_revision")
     old: Metadef | None = ctx.row(metadef_key(name))
-    found = 0 if old is None else old["revision"]
-    if base not in (None, found):
-        now = f"was last changed at revision {found}" if found else "does not exist"
-        raise Refused("conflict", f"namespace {name} {now}, not as expected at revision {base}", revision=found)
+    stored = 0 if old is None else old["revision"]
+    if base not in (None, stored):
+        state = f"was last changed at revision {stored}" if stored else "does not exist"
+        raise Refused("conflict", f"namespace {name} {state}, not as expected at revision {base}", revision=stored)
     # Compared as stored: 1, 1.0 and true are equal in Python.
     if pack(definition) == pack(None if old is None else old["definition"]):
         return {"namespace": name, "changed": False, "revision": ctx.head.revision}

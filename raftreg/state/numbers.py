@@ -175,7 +175,7 @@ def claim(ctx: Context, command: Command, number: int, session: Session | None) 
 
     It must be unused, and in a live block of the caller. A gateway session may also use one that an epoch skipped.
     """
-    block = _block_around(ctx, number)
+    block = _block_containing(ctx, number)
     if block is None or block["sealed"] or not _holds(block, command, session):
         raise Refused(
             "block_not_held",
@@ -188,7 +188,7 @@ def claim(ctx: Context, command: Command, number: int, session: Session | None) 
 
 def was_lost(ctx: Context, number: int, zone: str | None) -> bool:
     """Return whether an image number is unused here, but an earlier epoch may have given it to an image of `zone`."""
-    block = _block_around(ctx, number)
+    block = _block_containing(ctx, number)
     is_earlier = block is not None and block["zone"] in (None, zone) and number < ctx.epoch()["next_id"]
     return is_earlier and not _is_used(ctx, number)
 
@@ -203,7 +203,7 @@ def _holds(block: Block, command: Command, session: Session | None) -> bool:
     return block["gateway"] is not None and block["gateway"] == gateway_of(command)
 
 
-def _block_around(ctx: Context, number: int) -> Block | None:
+def _block_containing(ctx: Context, number: int) -> Block | None:
     """Return the ID block that contains `number`, or None. The block is cached, so don't modify it."""
     if ctx.last_block is not None and (value := ctx.get(ctx.last_block)) is not None:
         block = _shared_block(value)

@@ -20,7 +20,7 @@ from raftreg.state.tables import image_key, pack, tombstone_key, uuid_key
 from raftreg.state.zones import require_zone
 
 _WITH_DATA = ("active", "deactivated")
-_OF_DATA = (
+_DATA_ATTRIBUTES = (
     "status",
     "size",
     "virtual_size",
@@ -66,13 +66,13 @@ def _image_of(command: OfferCopy) -> Image:
         **given,
         "uuid": canonical(given["uuid"]),
         "attribute_versions": {},
-        "locations": [{**known, **at, "status": "active"} for at in given.get("locations", ())],
+        "locations": [{**known, **copy, "status": "active"} for copy in given.get("locations", ())],
         "members": {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()},
     }
     image = cast(Image, fields)
     for location in image["locations"]:
         location.pop("prefetched", None)
-    if image["status"] not in _WITH_DATA or {at["zone"] for at in image["locations"]} != {zone}:
+    if image["status"] not in _WITH_DATA or {copy["zone"] for copy in image["locations"]} != {zone}:
         raise Refused("forbidden", f"zone {zone} can offer only an image with data, and only its own copies of them")
     if "replica" in command:
         keep_s = command["replica"]["keep_s"]
@@ -136,13 +136,13 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
     if before["status"] not in _WITH_DATA:  # the registry has the create, and has lost the upload
         _check_home(ctx, command, before["home_zone"])
         fields: Mapping[str, Any] = offered
-        image = cast(Image, {**image, **{name: fields[name] for name in _OF_DATA}})
+        image = cast(Image, {**image, **{name: fields[name] for name in _DATA_ATTRIBUTES}})
         like = offered
-        changed += _OF_DATA
+        changed += _DATA_ATTRIBUTES
     elif "replication" in offered:
         old = before.get("replication", offered["replication"])
         replica = offered["replication"]["zones"][zone]
-        longer = max(old["zones"].get(zone, replica), replica, key=lambda one: one.get("keep_s", 0))
+        longer = max(old["zones"].get(zone, replica), replica, key=lambda candidate: candidate.get("keep_s", 0))
         like["replication"] = {**old, "zones": old["zones"] | {zone: longer}}
     image["locations"] = locations.added(ctx, image, command["image"]["locations"], {"zone": zone})
     if len(image["locations"]) > LOCATIONS_MAX:
@@ -159,7 +159,7 @@ def _retain(ctx: Context, zone: str, copy: Image, tombstone: Tombstone | None) -
     if not verdicts.keepers(copy):
         raise Refused("image_deleted", f"image {copy['uuid']} is deleted, and no rule retains this copy")
     if tombstone is not None and tombstone["status"] in _WITH_DATA:
-        digests = {at["sha512"] for at in (*tombstone["locations"], *copy["locations"])} - {None}
+        digests = {location["sha512"] for location in (*tombstone["locations"], *copy["locations"])} - {None}
         if tombstone["size"] != copy["size"] or len(digests) > 1:
             raise Refused("data_already_there", f"the deleted image {copy['uuid']} had other data than this copy")
     copy["created_at"] = tombstone["created_at"] if tombstone else min(copy["created_at"], ctx.time_us)

@@ -54,11 +54,11 @@ def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int)
 
 def sharers(view: View, zone: str, places: Iterable[Place]) -> Iterator[str]:
     """Yield the other unretired zones that have, or had, a data store in the same storage as one of `places`."""
-    ids = {one for place in places for one in place["ids"] if one}
-    texts = [one.encode() for one in ids]
+    ids = {place_id for place in places for place_id in place["ids"] if place_id}
+    encoded_ids = [place_id.encode() for place_id in ids]
     for key, row in view.scan(PLACES, prefix_end(PLACES)):
         other = key.removeprefix(PLACES).decode()
-        if other == zone or not any(text in row for text in texts) or is_retired(view, other):
+        if other == zone or not any(encoded in row for encoded in encoded_ids) or is_retired(view, other):
             continue
         if any(ids.intersection(place["ids"]) for place in unpack(row).values()):
             yield other
@@ -75,23 +75,23 @@ def _sharing(rows: tuple[tuple[bytes, bytes], ...]) -> list[str]:
     return zones_sharing_storage({key.removeprefix(PLACES).decode(): unpack(row) for key, row in rows})
 
 
-def _place(view: View, at: _Copy) -> Place:
-    return places_of(view, at["zone"]).get(at["store"], _UNKNOWN)
+def _place(view: View, location: _Copy) -> Place:
+    return places_of(view, location["zone"]).get(location["store"], _UNKNOWN)
 
 
-def _is_one(first: Place, second: Place) -> bool:
-    return any(one and one in second["ids"] for one in first["ids"])
+def _is_same_place(first: Place, second: Place) -> bool:
+    return any(place_id and place_id in second["ids"] for place_id in first["ids"])
 
 
-def _have_one_name(first: _Copy, second: _Copy) -> bool:
+def _have_same_name(first: _Copy, second: _Copy) -> bool:
     """Return whether both locations are imported objects, with the key DIGITS.KIND.NAME, and have the same NAME."""
-    one, other = (_ADOPTED.match(at["key"].partition("..")[0], 32) for at in (first, second))
-    return one is not None and other is not None and one[1] == other[1]
+    first_match, second_match = (_ADOPTED.match(copy["key"].partition("..")[0], 32) for copy in (first, second))
+    return first_match is not None and second_match is not None and first_match[1] == second_match[1]
 
 
 def is_same_object(view: View, first: _Copy, second: _Copy) -> bool:
     """Return whether two locations are known to refer to the same imported object in the same storage."""
-    return _have_one_name(first, second) and _is_one(_place(view, first), _place(view, second))
+    return _have_same_name(first, second) and _is_same_place(_place(view, first), _place(view, second))
 
 
 def twin_of(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
@@ -99,8 +99,8 @@ def twin_of(view: View, new: _Copy, present: Iterable[_Copy]) -> _Copy | None:
 
     Only locations in another data store, which is still in use, are considered.
     """
-    others = (at for at in present if (at["zone"], at["store"]) != (new["zone"], new["store"]))
-    return next((at for at in others if is_same_object(view, at, new) and _place(view, at)["is_used"]), None)
+    others = (copy for copy in present if (copy["zone"], copy["store"]) != (new["zone"], new["store"]))
+    return next((copy for copy in others if is_same_object(view, copy, new) and _place(view, copy)["is_used"]), None)
 
 
 def without_twins(view: View, new: Iterable[NewLocation], present: list[Location]) -> list[NewLocation]:
@@ -108,9 +108,9 @@ def without_twins(view: View, new: Iterable[NewLocation], present: list[Location
     has.
     """
     kept: list[NewLocation] = []
-    for at in new:
-        if not twin_of(view, at, (*present, *kept)):
-            kept.append(at)
+    for location in new:
+        if not twin_of(view, location, (*present, *kept)):
+            kept.append(location)
     return kept
 
 
@@ -120,13 +120,15 @@ def separate(view: View, image: Image, home: str | None) -> list[Location]:
     Where zones share storage, only one zone's locations count, preferably those of `home`. Imported objects with the
     same name also count once while the storage of either is unknown.
     """
-    found: list[Location] = []
-    for at in sorted(image["locations"], key=lambda at: at["zone"] != home):
-        if at["status"] != "active" or not at["zone"] or is_retired(view, at["zone"]):
+    independent: list[Location] = []
+    for location in sorted(image["locations"], key=lambda location: location["zone"] != home):
+        if location["status"] != "active" or not location["zone"] or is_retired(view, location["zone"]):
             continue
-        if not any(one["zone"] != at["zone"] and _may_be_one(view, one, at) for one in found):
-            found.append(at)
-    return found
+        if not any(
+            other["zone"] != location["zone"] and _may_share_storage(view, other, location) for other in independent
+        ):
+            independent.append(location)
+    return independent
 
 
 def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
@@ -134,23 +136,23 @@ def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
 
     Unlike in `separate`, these copies may share storage with each other.
     """
-    own = [at for at in image["locations"] if at["zone"] == home]
-    for at in image["locations"]:
-        if at not in own and at in separate(view, image | {"locations": [*own, at]}, home):
-            yield at
+    at_home = [location for location in image["locations"] if location["zone"] == home]
+    for location in image["locations"]:
+        if location not in at_home and location in separate(view, image | {"locations": [*at_home, location]}, home):
+            yield location
 
 
-def _may_be_one(view: View, first: Location, second: Location) -> bool:
-    one = _place(view, first)
+def _may_share_storage(view: View, first: Location, second: Location) -> bool:
+    place = _place(view, first)
     other = _place(view, second)
-    return _is_one(one, other) or ("" in (*one["ids"], *other["ids"]) and _have_one_name(first, second))
+    return _is_same_place(place, other) or ("" in (*place["ids"], *other["ids"]) and _have_same_name(first, second))
 
 
 def is_beyond(view: View, image: Image, zone: str | None) -> bool:
     """Return whether the image has a location that is not known to be in storage which `zone` uses."""
     own = [] if zone is None or is_retired(view, zone) else places_of(view, zone).values()
     for location in image["locations"]:
-        is_in_own_storage = any(place["is_used"] and _is_one(place, _place(view, location)) for place in own)
+        is_in_own_storage = any(place["is_used"] and _is_same_place(place, _place(view, location)) for place in own)
         if not is_in_own_storage:
             return True
     return False

@@ -20,16 +20,16 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     given = command["location"]
     require_zone(ctx, zone)
     packed, before = images.find_image(ctx, {"uuid": command["uuid"]}, None)
-    old = next((at for at in before["locations"] if at["zone"] == zone and "prefetched" in at), None)
-    new = None if given is None else _checked(ctx, before, zone, given)
-    if new == old or (old is None and not _takes_another(before, zone)):
+    old = next((copy for copy in before["locations"] if copy["zone"] == zone and "prefetched" in copy), None)
+    new = None if given is None else _checked_location(ctx, before, zone, given)
+    if new == old or (old is None and not _can_add_location(before, zone)):
         return {"changed": False, "revision": ctx.head.revision}
     if old:
         replaced = [new if location is old else location for location in before["locations"]]
     else:
         replaced = [*before["locations"], new]
     image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
-    image["locations"] = [at for at in replaced if at is not None]
+    image["locations"] = [copy for copy in replaced if copy is not None]
     if not image["locations"]:
         image.setdefault("lost_with", zone)
     elif new is not None and new["status"] == "active":
@@ -38,24 +38,24 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     return {"changed": True, "revision": ctx.head.revision}
 
 
-def _checked(ctx: Context, image: Image, zone: str, given: NewLocation) -> Location | None:
+def _checked_location(ctx: Context, image: Image, zone: str, given: NewLocation) -> Location | None:
     """Validate a prefetched location, and return it as it is stored. Raises Refused.
 
     Return None if the zone already has the same key as an ordinary location.
     """
-    same_key = next((at for at in image["locations"] if at["key"] == given["key"]), None)
+    same_key = next((copy for copy in image["locations"] if copy["key"] == given["key"]), None)
     if given["zone"] != zone or (same_key and same_key["zone"] != zone):
         raise Refused("forbidden", f"a prefetched copy of zone {zone} can name data in that zone only")
     if image["status"] not in ("active", "deactivated") or "without_data" in image:
         raise Refused("invalid", f"image {image['uuid']} has no data, so it can't have a prefetched copy")
     if same_key and "prefetched" not in same_key:
         return None
-    new = next(at for at in locations.added(ctx, image, [given], None) if at["key"] == given["key"])
+    new = next(copy for copy in locations.added(ctx, image, [given], None) if copy["key"] == given["key"])
     locations.check_data(image, image | {"locations": [*image["locations"], new]})
     return new | {"prefetched": True}
 
 
-def _takes_another(image: Image, zone: str) -> bool:
+def _can_add_location(image: Image, zone: str) -> bool:
     is_by_rule = "replication" in image and zone in image["replication"]["zones"]
-    is_needed = is_by_rule or all(at["status"] != "active" for at in image["locations"])
+    is_needed = is_by_rule or all(copy["status"] != "active" for copy in image["locations"])
     return len(image["locations"]) < (LOCATIONS_MAX if is_needed else public_images.LOCATIONS_MAX)

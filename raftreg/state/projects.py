@@ -62,19 +62,19 @@ def charged_copies(image: Image) -> int:
     return max(1, len(zones) - len(by_rule))
 
 
-def _add(row: Project, what: Literal["images", "bytes"], more: int, most: int | None) -> None:
-    most = SUM_MAX if most is None else min(most, SUM_MAX)
-    if more > 0 and row[what] + more > most:
+def _add(row: Project, unit: Literal["images", "bytes"], delta: int, quota: int | None) -> None:
+    quota = SUM_MAX if quota is None else min(quota, SUM_MAX)
+    if delta > 0 and row[unit] + delta > quota:
         raise Refused(
             "quota_exceeded",
-            f"project {row['project']} has {row[what]} of {most} {what} and would have {row[what] + more}; delete "
+            f"project {row['project']} has {row[unit]} of {quota} {unit} and would have {row[unit] + delta}; delete "
             f"images, or have an administrator raise its quota",
             project=row["project"],
-            quota=most,
-            used=row[what],
-            of=what,
+            quota=quota,
+            used=row[unit],
+            of=unit,
         )
-    row[what] += more
+    row[unit] += delta
 
 
 def set_quota(ctx: Context, command: SetQuota) -> QuotaSet:

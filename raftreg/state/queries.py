@@ -63,8 +63,8 @@ SCAN_ROWS_MAX = 1000
 def _number_of(view: View, ref: ImageRef) -> int | None:
     if (number := ref.get("number")) is not None:
         return number
-    found = view.get(uuid_key(ref["uuid"]))
-    return None if found is None else int.from_bytes(found, "big")
+    packed_number = view.get(uuid_key(ref["uuid"]))
+    return None if packed_number is None else int.from_bytes(packed_number, "big")
 
 
 def live_row(view: View, ref: ImageRef) -> bytes | None:
@@ -114,17 +114,17 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
 
     It is `unknown` if number and UUID belong to different images, too.
     """
-    found = get_image(view, {"number": ref["number"]})
-    if found is None:
+    image = get_image(view, {"number": ref["number"]})
+    if image is None:
         remains = archived.find(view, ref)
         if remains and remains.revision:
             return {"fate": "deleted", "revision": remains.revision}
-    if found is None or found["uuid"] != ref["uuid"]:
+    if image is None or image["uuid"] != ref["uuid"]:
         return {"fate": "unknown"}
-    if "deleted" not in found:
+    if "deleted" not in image:
         return {"fate": "live"}
-    status: DeletionStatus = {"fate": "deleted", "revision": found["revision"]}
-    if last_in := [zone for zone in found["holders"] if kept.is_last(view, zone, found["number"])]:
+    status: DeletionStatus = {"fate": "deleted", "revision": image["revision"]}
+    if last_in := [zone for zone in image["holders"] if kept.is_last(view, zone, image["number"])]:
         status["last_in"] = last_in
     return status
 
@@ -261,8 +261,8 @@ def is_passed(view: View, session: str, sequence: int) -> bool:
     The API uses this to recognise a delayed duplicate of a request. Apply could mistake the duplicate for an operation
     from another gateway database, and fence the session.
     """
-    found = get_session(view, session)
-    return found is not None and found["fenced"] is None and sequence <= found["last_sequence"]
+    row = get_session(view, session)
+    return row is not None and row["fenced"] is None and sequence <= row["last_sequence"]
 
 
 def lacks_writes(view: View, gateway: str, session: str, epoch: tuple[int, int], acked: int) -> bool:
@@ -272,15 +272,17 @@ def lacks_writes(view: View, gateway: str, session: str, epoch: tuple[int, int],
     that acknowledgement. A gateway's own mistakes can't cause such a loss.
     """
     newest = next(view.scan(EPOCHS, prefix_end(EPOCHS), reverse=True), None)
-    row = {"epoch": 1, "time": 0} if newest is None else unpack(newest[1])
-    if not acked or epoch != (row["epoch"], row["time"]):
+    epoch_row = {"epoch": 1, "time": 0} if newest is None else unpack(newest[1])
+    if not acked or epoch != (epoch_row["epoch"], epoch_row["time"]):
         return False
-    found = get_session(view, session)
-    if found is not None:
-        return bool(found["last_sequence"] < acked)
+    session_row = get_session(view, session)
+    if session_row is not None:
+        return bool(session_row["last_sequence"] < acked)
     stored = view.get(gateway_key(gateway))
-    known = None if stored is None else unpack(stored)
-    return known is None or known["token"] <= len(known["sessions"])  # else older sessions were forgotten
+    gateway_row = None if stored is None else unpack(stored)
+    return gateway_row is None or gateway_row["token"] <= len(
+        gateway_row["sessions"]
+    )  # else older sessions were forgotten
 
 
 def blocks(view: View, *, gateway: str | None = None, after: int = 0, limit: int) -> tuple[list[Block], int | None]:

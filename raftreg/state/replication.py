@@ -82,8 +82,8 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     """
     old = None if before is None else before.get("replication")
     if old is None and undeleted is not None and image["home_zone"] is not None:
-        own = {image["home_zone"]: Replica(keep_s=undeleted["keep_s"])}
-        old = {"rules": {}, "zones": own, "origin": undeleted["origin"]}
+        at_home = {image["home_zone"]: Replica(keep_s=undeleted["keep_s"])}
+        old = {"rules": {}, "zones": at_home, "origin": undeleted["origin"]}
     rules = rules_of(ctx.view) if image["status"] in _WITH_DATA else {}
     if not rules and old is None:
         return
@@ -98,7 +98,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
         if covers(rule, image, origin):
-            zones, is_complete = _place(ctx, rule, image, new["zones"], origin if has_servers else None)
+            zones, is_complete = _place_replicas(ctx, rule, image, new["zones"], origin if has_servers else None)
             for zone in zones:
                 stores.setdefault(zone, []).append(rule.get("store"))
             since: int | None = None
@@ -110,7 +110,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     # A copy outlives its rule. It keeps its retention period, and still costs no quota.
     if old is not None:
         for zone, replica in old["zones"].items():
-            if any(at["zone"] == zone for at in image["locations"]):
+            if any(location["zone"] == zone for location in image["locations"]):
                 _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
     if origin != image["home_zone"]:
         new["origin"] = origin
@@ -128,15 +128,15 @@ def _add_details(image: Image, planned: Replication, stores: dict[str, list[str 
     name for each zone.
     """
     for zone, replica in planned["zones"].items():
-        others = [one for one in dict.fromkeys(stores.get(zone, ())) if one != replica.get("store")]
+        others = [store for store in dict.fromkeys(stores.get(zone, ())) if store != replica.get("store")]
         if others:
             replica["or_stores"] = others
     if recovery_points.is_of_volumes(image):
         planned["of_volumes"] = True
     # Users must find their backups when the zone that lists them is lost, and perhaps the registry too.
     if "listed_in" in image and recovery_points.server_of(image):
-        there = (zone for zone in recovery_points.holders(image) if zone in planned["zones"])
-        image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *there)))
+        replica_zones = (zone for zone in recovery_points.holders(image) if zone in planned["zones"])
+        image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *replica_zones)))
 
 
 def _keep_at_least(replica: Replica, keep_s: int) -> None:
@@ -155,7 +155,7 @@ def covers(rule: Rule, image: Image, origin: str | None) -> bool:
     )
 
 
-def _place(
+def _place_replicas(
     ctx: Context, rule: Rule, image: Image, replicas: dict[str, Replica], origin: str | None
 ) -> tuple[list[str], bool]:
     """Choose the zones in which a rule wants the image, and add those that need a replica to `replicas`.
@@ -167,19 +167,19 @@ def _place(
     home = image["home_zone"]
     counted = places.separate(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
     holders: dict[str, bool] = {}  # by zone: whether its copy is readable, and in independent storage
-    for at in image["locations"]:
-        if at["zone"] is not None and at["status"] != "deleted" and not is_retired(view, at["zone"]):
-            holders[at["zone"]] = holders.get(at["zone"]) or (at["status"] == "active" and at in counted)
+    for copy in image["locations"]:
+        if copy["zone"] is not None and copy["status"] != "deleted" and not is_retired(view, copy["zone"]):
+            holders[copy["zone"]] = holders.get(copy["zone"]) or (copy["status"] == "active" and copy in counted)
     wanted = rule.get("copies") or len(rule["to_zones"])
     has_moved = origin not in (None, home)
-    back = []
+    former_home = []
     if origin and has_moved:
         row = get_zone(view, origin)
         if row and "retired" not in row:
-            back = [origin]
-    candidates = _candidates(view, rule, image, holders, [*back, *replicas])
-    zones = list(islice(_once(candidates), wanted))
-    for zone in back:
+            former_home = [origin]
+    candidates = _candidates(view, rule, image, holders, [*former_home, *replicas])
+    zones = list(islice(_unique(candidates), wanted))
+    for zone in former_home:
         replicas.setdefault(zone, {})
     for zone in zones:
         is_original = zone == image["home_zone"] and zone in holders
@@ -188,8 +188,8 @@ def _place(
             if "store" in rule:
                 replica.setdefault("store", rule["store"])
             _keep_at_least(replica, rule.get("keep_s", 0))
-    is_alone = has_moved and zones == [home] and not back
-    is_satisfied = len(zones) == wanted and all(map(holders.get, (*zones, *back))) and not is_alone
+    is_alone = has_moved and zones == [home] and not former_home
+    is_satisfied = len(zones) == wanted and all(map(holders.get, (*zones, *former_home))) and not is_alone
     return zones, is_satisfied
 
 
@@ -217,7 +217,7 @@ def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], 
         yield from _ring(view, home or "")
 
 
-def _once(zones: Iterable[str]) -> Iterator[str]:
+def _unique(zones: Iterable[str]) -> Iterator[str]:
     seen = set()
     for zone in zones:
         if zone not in seen:
@@ -254,11 +254,11 @@ def zone_changed(ctx: Context, zone: Zone) -> None:
     far.
     """
     rules = rules_of(ctx.view).values()
-    most = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
+    copies_max = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
     if not rules:
         return
-    serving = islice(_ring(ctx.view, ""), most + 1)
-    if "retired" in zone or 0 < len(list(serving)) <= most:
+    serving = islice(_ring(ctx.view, ""), copies_max + 1)
+    if "retired" in zone or 0 < len(list(serving)) <= copies_max:
         begin_pass(ctx)
 
 
@@ -268,12 +268,12 @@ def adds_replica(command: UpdateImage, image: Image) -> bool:
     The update may also remove that zone's earlier copies, such as a lost one.
     """
     zone = (command.get("actor") or {}).get("zone")
-    own = {at["key"] for at in image["locations"] if at["zone"] == zone}
+    own_keys = {location["key"] for location in image["locations"] if location["zone"] == zone}
     return (
         "replication" in image
         and zone in image["replication"]["zones"]
-        and {at["zone"] for at in command.get("add_locations", ())} == {zone}
-        and own.issuperset(command.get("remove_locations", ()))
+        and {location["zone"] for location in command.get("add_locations", ())} == {zone}
+        and own_keys.issuperset(command.get("remove_locations", ()))
         and not any(command.get(name) for name in ("set", "unset", "set_members", "remove_members"))
     )
 
@@ -283,8 +283,8 @@ def adds_replica(command: UpdateImage, image: Image) -> bool:
 
 def count(ctx: Context, before: Image | None, after: Image | None) -> None:
     """Update each rule's totals and its index of under-replicated images, when `after` has replaced `before`."""
-    old = _shares(before)
-    new = _shares(after)
+    old = _contributions(before)
+    new = _contributions(after)
     if old == new:
         return
     for sign, shares in ((-1, old), (1, new)):
@@ -301,7 +301,7 @@ def count(ctx: Context, before: Image | None, after: Image | None) -> None:
                 ctx.delete(key)
 
 
-def _shares(image: Image | None) -> dict[bytes, list[int]]:
+def _contributions(image: Image | None) -> dict[bytes, list[int]]:
     """Return the image's contribution to the rules' totals and to the index of under-replicated images, by row key."""
     if image is None or "replication" not in image:
         return {}
@@ -333,11 +333,11 @@ def check_rows(view: View, images: list[Image]) -> None:
     """Assert that the rules' totals and the index of under-replicated images match `images`."""
     wanted: dict[bytes, list[int]] = {}
     for image in images:
-        for key, share in _shares(image).items():
+        for key, share in _contributions(image).items():
             wanted[key] = [a + b for a, b in zip(wanted[key], share, strict=True)] if key in wanted else share
     rows = view.scan(REPLICATION, prefix_end(REPLICATION))
-    found = {key: row for key, row in rows if not key.startswith((RULES, PASS, HOLDINGS))}
-    assert found == {key: _packed(sums) for key, sums in wanted.items()}, "the rules' sums do not match the images"
+    stored = {key: row for key, row in rows if not key.startswith((RULES, PASS, HOLDINGS))}
+    assert stored == {key: _packed(sums) for key, sums in wanted.items()}, "the rules' sums do not match the images"
 
 
 # -- queries ------------------------------------------------------------------------------------------------------
@@ -348,7 +348,7 @@ def report(view: View, now_us: int) -> RulesReport:
     rules: dict[str, RuleReport] = {}
     for name, rule in sorted(rules_of(view).items()):
         images, size, missing, missing_size = (min(n, NUMBER_MAX) for n in _sums(view, _SUMS + name.encode()))
-        oldest = next(_places(view, name, b""), None)
+        oldest = next(_missing_positions(view, name, b""), None)
         rules[name] = {
             "rule": rule,
             "images": images,
@@ -369,7 +369,7 @@ def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[
     images: list[Image] = []
     size = 0
     last = after
-    for place in _places(view, name, after):
+    for place in _missing_positions(view, name, after):
         if len(images) == rows_max or size >= _PAGE_BYTES_MAX:
             return images, last
         row = view.get(image_key(int.from_bytes(place[8:], "big"))) or b""
@@ -379,6 +379,6 @@ def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[
     return images, None
 
 
-def _places(view: View, name: str, after: bytes) -> Iterator[bytes]:
+def _missing_positions(view: View, name: str, after: bytes) -> Iterator[bytes]:
     prefix = _missing_prefix(name)
     return (key[len(prefix) :] for key, _ in view.scan(prefix + after + b"\x00", prefix_end(prefix)))

@@ -88,14 +88,14 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
 
 
 def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> None:
-    rows, following = part_of_images(ctx.view, number)
+    rows, next_number = part_of_images(ctx.view, number)
     for packed in rows:
         before = unpack_image(packed)
-        image, changed = _without(ctx.view, before, zone["zone"], command["new_home"])
+        image, changed = _without_zone(ctx.view, before, zone["zone"], command["new_home"])
         if changed:
             save_changed(ctx, command, packed, before, image, changed)
-    zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": following}
-    if following is None:
+    zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": next_number}
+    if next_number is None:
         save_zone(ctx, command, zone)
     else:  # not in the changefeed: no gateway needs the position
         ctx.put(zone_key(zone["zone"]), pack(zone))
@@ -115,7 +115,7 @@ def part_of_images(view: View, number: int) -> tuple[list[bytes], int | None]:
     return rows, None
 
 
-def _without(view: View, before: Image, zone: str, new_home: str) -> tuple[Image, list[str]]:
+def _without_zone(view: View, before: Image, zone: str, new_home: str) -> tuple[Image, list[str]]:
     """Return a copy of the image without `zone` as its home or in its locations, and the names of changed
     attributes.
     """
@@ -150,12 +150,12 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
     does.
     """
     zone = check(view, name, new_home)
-    rows, following = part_of_images(view, number)
+    rows, next_number = part_of_images(view, number)
     rehomed = copies_removed = 0
     lost: list[LostImage] = []
     for packed in rows:
         before = unpack_image(packed)
-        image, changed = _without(view, before, name, new_home)
+        image, changed = _without_zone(view, before, name, new_home)
         if "home_zone" in changed:
             rehomed += 1
         copies_removed += len(before["locations"]) - len(image["locations"])
@@ -169,4 +169,4 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
                     "size": image["size"],
                 }
             )
-    return {"zone": zone, "rehomed": rehomed, "copies_removed": copies_removed, "lost": lost, "next": following}
+    return {"zone": zone, "rehomed": rehomed, "copies_removed": copies_removed, "lost": lost, "next": next_number}

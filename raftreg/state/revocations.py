@@ -24,7 +24,7 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     """Record a revocation. A gateway loses its session, its blocks and its endpoint. Repeating it changes nothing."""
     role = command["role"]
     name = command["name"]
-    known = {(one["role"], one["name"]): one for one in listed(ctx.view)}
+    known = {(row["role"], row["name"]): row for row in listed(ctx.view)}
     if (role, name) not in known and len(known) >= REVOCATIONS_MAX:
         raise Refused("too_many_revocations", f"certificates of {REVOCATIONS_MAX} names are revoked, which is the most")
     revocation: Revocation = {
@@ -41,11 +41,11 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     ctx.record("revocation", command, {"role": role, "name": name})
     fenced = False
     if role == "gateway":
-        fenced = _shut_out(ctx, command)
+        fenced = _lock_out_gateway(ctx, command)
     return {"revocation": revocation, "fenced": fenced, "revision": ctx.head.revision}
 
 
-def _shut_out(ctx: Context, command: RevokeCertificates) -> bool:
+def _lock_out_gateway(ctx: Context, command: RevokeCertificates) -> bool:
     """Remove a revoked gateway's endpoint and fence its session. Return whether it had a live session.
 
     The gateway stays marked as revoked in its zone's row until it registers again.

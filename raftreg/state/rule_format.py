@@ -31,7 +31,7 @@ def _set_of(check: Check, items_max: int) -> Check:
     return checked
 
 
-def _properties(value: Any, name: str) -> None:
+def _check_properties(value: Any, name: str) -> None:
     check_map(value, name)
     for key, item in value.items():
         _name(key, "the name of a property")
@@ -42,7 +42,7 @@ FIELDS: dict[str, Check] = {
     "from_zones": _set_of(identifier, SELECTED_MAX),
     "projects": _set_of(_name, SELECTED_MAX),
     "tags": _set_of(_name, SELECTED_MAX),
-    "properties": _properties,
+    "properties": _check_properties,
     "to_zones": _set_of(identifier, COPIES_MAX),
     "copies": integer(2, COPIES_MAX),
     "store": identifier,

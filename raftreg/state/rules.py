@@ -50,17 +50,17 @@ def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
     """
     number = ctx.row(PASS)
     began_at = ctx.head.revision
-    rows, following = ([], None) if number is None else part_of_images(ctx.view, number)
+    rows, next_number = ([], None) if number is None else part_of_images(ctx.view, number)
     for packed in rows:
         before = unpack_image(packed)
         image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
         plan(ctx, before, image)
         if changed := [name for name in ("replication", "listed_in") if image.get(name) != before.get(name)]:
             save_changed(ctx, command, packed, before, image, changed)
-    if following is None:
+    if next_number is None:
         ctx.delete(PASS)
     else:
-        ctx.put(PASS, pack(following))
+        ctx.put(PASS, pack(next_number))
     servers.work(ctx)
-    more = following is not None or servers.has_work(ctx.view)
+    more = next_number is not None or servers.has_work(ctx.view)
     return {"images": ctx.head.revision - began_at, "more": more, "revision": ctx.head.revision}

@@ -84,11 +84,11 @@ class Pass:
             self.rows += 1
             size += len(key) + len(value)
         watch.position = _END
-        if not self._adds_up(view):
-            self._found("the rows of the state are not those that its digest was made of")
+        if not self._matches_digest(view):
+            self._add_finding("the rows of the state are not those that its digest was made of")
         return True
 
-    def _adds_up(self, view: View) -> bool:
+    def _matches_digest(self, view: View) -> bool:
         return self.watch.total % DIGEST_MODULUS == read_head(view).rows_digest % DIGEST_MODULUS
 
     def _check(self, check: _Check | None, view: View, key: bytes, value: bytes) -> None:
@@ -100,9 +100,9 @@ class Pass:
             # Decoding corrupt bytes can raise anything.
             problem = f"it cannot be read: {error!r}"
         if problem is not None:
-            self._found(f"row {_name(key)}: {problem}")
+            self._add_finding(f"row {_name(key)}: {problem}")
 
-    def _found(self, sentence: str) -> None:
+    def _add_finding(self, sentence: str) -> None:
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(sentence)
 

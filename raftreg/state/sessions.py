@@ -54,7 +54,7 @@ from raftreg.state.zones import ensure_gateway, refuse_retired, save_gateway
 CHAIN_START = bytes(16)
 _UNREADABLE = "the payload is not msgpack"
 
-_INNER: dict[str, Callable[[Context, Any, Session], Ok]] = {
+_INNER_HANDLERS: dict[str, Callable[[Context, Any, Session], Ok]] = {
     "create_image": create_image,
     "update_image": update_image,
     "delete_image": delete_image,
@@ -74,17 +74,17 @@ def open_session(ctx: Context, command: OpenSession) -> SessionOpened:
     highest = command.get("highest_number", 0)
     if older_epoch:
         check_floor(ctx, highest)
-    session = _known(ctx, command)
+    session = _find_session(ctx, command)
     if session is None:
-        session = _begin(ctx, command, older_epoch)
+        session = _create_session(ctx, command, older_epoch)
     if session is None:
-        return _unknown(ctx, command)
+        return _result_for_unknown(ctx, command)
     if session["fenced"] is None and _contradicts(ctx, session, command, older_epoch):
         fence(ctx, command, session, "diverged")
     if older_epoch:
         raise_floor(ctx, command, highest)
         _record_lacking(ctx, command, session)
-    return _state(ctx, session)
+    return _result_for(ctx, session)
 
 
 def _is_from_older_epoch(ctx: Context, command: OpenSession) -> bool:
@@ -106,7 +106,7 @@ def _is_from_older_epoch(ctx: Context, command: OpenSession) -> bool:
     return 0 < acked < epoch
 
 
-def _known(ctx: Context, command: OpenSession) -> Session | None:
+def _find_session(ctx: Context, command: OpenSession) -> Session | None:
     session = ctx.session(command["session"])
     if session is None:
         return None
@@ -121,7 +121,7 @@ def _known(ctx: Context, command: OpenSession) -> Session | None:
     return session
 
 
-def _begin(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | None:
+def _create_session(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | None:
     """Create a session, fence the gateway's previous session, and return the new one.
 
     Return None if the gateway claims acknowledged operations that are unknown here and were not lost with an older
@@ -168,11 +168,11 @@ def _begin(ctx: Context, command: OpenSession, older_epoch: bool) -> Session | N
     return session
 
 
-def _unknown(ctx: Context, command: OpenSession) -> SessionOpened:
+def _result_for_unknown(ctx: Context, command: OpenSession) -> SessionOpened:
     return _opened(ctx, command["session"], 0, CHAIN_START, token=0, diverged=True, follows=None)
 
 
-def _state(ctx: Context, session: Session) -> SessionOpened:
+def _result_for(ctx: Context, session: Session) -> SessionOpened:
     before = ctx.session(session["follows"]) if session["follows"] is not None else None
     return _opened(
         ctx,
@@ -305,7 +305,7 @@ def session_operation(ctx: Context, command: SessionOperation) -> OperationAppli
     if sequence <= last:
         return _replay(ctx, command, session)
     if command["previous_hash"] != session["last_hash"]:
-        raise _diverged(ctx, command, session)
+        raise _handle_divergence(ctx, command, session)
     return _advance(ctx, command, session)
 
 
@@ -320,11 +320,11 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
             last_sequence=session["last_sequence"],
         )
     if stored is None or stored.hash != hash16(command["previous_hash"] + command["payload"]):
-        raise _diverged(ctx, command, session)
+        raise _handle_divergence(ctx, command, session)
     return {"sequence": sequence, "result": with_current_images(ctx, stored.result), "replayed": True}
 
 
-def _diverged(ctx: Context, command: SessionOperation, session: Session) -> Refused:
+def _handle_divergence(ctx: Context, command: SessionOperation, session: Session) -> Refused:
     """Fence a session that an operation contradicts, unless the operation was sent `ahead`. Return the refusal."""
     if command.get("ahead"):
         return Refused(
@@ -375,7 +375,7 @@ def _perform(ctx: Context, command: SessionOperation, session: Session) -> Resul
             raise Invalid(f"op {inner['op']} cannot come in a session; {', '.join(sorted(SESSION_OPS))} can")
     except Invalid as invalid:
         return Refused("invalid", _UNREADABLE if _is_too_deep(inner) else str(invalid)).result()
-    return outcome(_inner, ctx, inner, session, (command.get("actor") or {}).get("peer"))
+    return outcome(_run_inner, ctx, inner, session, (command.get("actor") or {}).get("peer"))
 
 
 def _is_too_deep(value: Any) -> bool:
@@ -398,7 +398,7 @@ def _set_origin(actor: Actor, name: Literal["zone", "gateway"], value: str) -> N
     actor[name] = value
 
 
-def _inner(ctx: Context, inner: SessionCommand, session: Session, peer: str | None) -> Ok:
+def _run_inner(ctx: Context, inner: SessionCommand, session: Session, peer: str | None) -> Ok:
     actor: Actor = {**(inner.get("actor") or {})}
     _set_origin(actor, "zone", session["zone"])
     _set_origin(actor, "gateway", session["gateway"])
@@ -408,4 +408,4 @@ def _inner(ctx: Context, inner: SessionCommand, session: Session, peer: str | No
     actor.pop("peer", None)
     if peer is not None:
         actor["peer"] = peer
-    return _INNER[inner["op"]](ctx, {**inner, "actor": actor}, session)
+    return _INNER_HANDLERS[inner["op"]](ctx, {**inner, "actor": actor}, session)

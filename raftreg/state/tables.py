@@ -491,21 +491,21 @@ def zones_of(image: Mapping[str, Any]) -> list[str]:
     if "locations" not in image:
         zones: list[str] = image.get("zones", [])
         return zones
-    return sorted({image["home_zone"], *[at["zone"] for at in image["locations"]]} - {None})
+    return sorted({image["home_zone"], *[location["zone"] for location in image["locations"]]} - {None})
 
 
 def audience(image: Image, level: int = 1) -> Audience:
     """Return the fields that decide which tenants and zones see the image, in their form for change records at
     `level`.
     """
-    found: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
+    fields: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
     if "replication" in image:
-        found["replication"] = {"zones": sorted(image["replication"]["zones"])}
+        fields["replication"] = {"zones": sorted(image["replication"]["zones"])}
     if "ownerless" in image:
-        found["ownerless"] = True
+        fields["ownerless"] = True
     if level >= 4:
-        found["zones"] = zones_of(image)
-    return found
+        fields["zones"] = zones_of(image)
+    return fields
 
 
 MANY_VALUED: dict[str, Callable[[Image], list[str]]] = {
@@ -586,8 +586,8 @@ class IndexPlan:
         for index in indexes:
             prefixes.setdefault(index.scope, []).append((index.prefix, tuple(SORTS).index(index.sort)))
         return IndexPlan(
-            tuple((scope, tuple(found)) for scope, found in prefixes.items() if scope not in MANY_VALUED),
-            tuple((MANY_VALUED[scope], tuple(found)) for scope, found in prefixes.items() if scope in MANY_VALUED),
+            tuple((scope, tuple(pairs)) for scope, pairs in prefixes.items() if scope not in MANY_VALUED),
+            tuple((MANY_VALUED[scope], tuple(pairs)) for scope, pairs in prefixes.items() if scope in MANY_VALUED),
         )
 
 
@@ -668,5 +668,5 @@ def number_of_index_key(key: bytes) -> int:
 def number_with_data(view: View, key: str) -> int | None:
     """Return the number of the image that has data under this key."""
     prefix = data_key_prefix(key)
-    found = next(view.scan(prefix, prefix + b"\xff"), None)
-    return None if found is None else number_of_index_key(found[0])
+    row = next(view.scan(prefix, prefix + b"\xff"), None)
+    return None if row is None else number_of_index_key(row[0])

@@ -33,12 +33,12 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
         start, more = _convert(ctx, start, rows_max)
         index_rows += more
     if start == LISTING:
-        most = rows_max * _INDEX_ROWS_PER_ROW
-        if index_rows <= most:
+        deletes_max = rows_max * _INDEX_ROWS_PER_ROW
+        if index_rows <= deletes_max:
             ctx.view.delete_range(LISTING, prefix_end(LISTING))
             return None
-        ctx.view.delete_range(LISTING, prefix_end(LISTING), most)
-        index_rows -= most
+        ctx.view.delete_range(LISTING, prefix_end(LISTING), deletes_max)
+        index_rows -= deletes_max
     return start + u64(index_rows)
 
 
@@ -48,13 +48,13 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
     Return the key of the next image, or LISTING after the last one, and an estimate of the batch's plain index rows.
     """
     plain = []
-    following = LISTING
+    next_key = LISTING
     index_rows = 0
     size = 0
     for count, (key, row) in enumerate(ctx.view.scan(start, prefix_end(IMAGES))):
         is_full = size >= _STEP_BYTES_MAX or index_rows >= rows_max * _INDEX_ROWS_PER_ROW
         if is_full or count * _ROWS_PER_IMAGE >= rows_max:
-            following = key
+            next_key = key
             break
         image = unpack_image(row)
         acts = ctx.get(history_key(image["number"])) or b""
@@ -72,4 +72,4 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
         if acts:
             ctx.delete(history_key(image["number"]))
             kept_acts.write(ctx, image["number"], unpack(acts))
-    return following, index_rows
+    return next_key, index_rows

@@ -128,7 +128,7 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
         versions = image["attribute_versions"].values()
         assert all(1 < version <= image["version"] for version in versions), f"attribute versions of {image['number']}"
         assert image.get("epoch_version", 0) < image["version"], f"epoch version of {image['number']}"
-        zones = [at["zone"] for at in image["locations"] if "prefetched" in at]
+        zones = [location["zone"] for location in image["locations"] if "prefetched" in location]
         assert len(set(zones)) == len(zones), f"image {image['number']} has two prefetched copies in one zone"
     return images, tombstones
 
@@ -168,11 +168,11 @@ def _check_counters(view: View, head: Head, images: list[Image], tombstones: lis
 
 
 def _check_imports(view: View, images: list[Image], tombstones: list[Tombstone]) -> None:
-    found = {IMPORTS + key: number for key, number in rows(view, IMPORTS)}
+    unfinished = {IMPORTS + key: number for key, number in rows(view, IMPORTS)}
     for row in (*images, *tombstones):
         for zone in row.get("imported", ()):
-            assert found.pop(import_key(zone, row["uuid"]), None) == row["number"], f"import of {row['number']}"
-    assert set(found.values()) <= {row["number"] for row in tombstones}, "an unfinished import has no image"
+            assert unfinished.pop(import_key(zone, row["uuid"]), None) == row["number"], f"import of {row['number']}"
+    assert set(unfinished.values()) <= {row["number"] for row in tombstones}, "an unfinished import has no image"
 
 
 def _check_projects(view: View, images: list[Image]) -> None:
@@ -207,17 +207,17 @@ def _check_changes(view: View, head: Head) -> None:
 def _check_histories(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
     ended = {u64(row["revision"]): row["number"] for row in tombstones if row["revision"] < head.floor}
     unended = {row["number"] for row in (*images, *tombstones)} - set(ended.values())
-    found = [(int.from_bytes(key, "big"), acts) for key, acts in rows(view, HISTORIES)]
+    histories = [(int.from_bytes(key, "big"), acts) for key, acts in rows(view, HISTORIES)]
     for key, row in view.scan(IMAGES, prefix_end(IMAGES)):
         if in_row := kept_acts.in_row(row):
-            found.append((int.from_bytes(key[len(IMAGES) :], "big"), in_row))
-    assert len(dict(found)) == len(found), "an image has two histories"
-    assert {number for number, _ in found} <= unended, "a history has no image, or has not ended with its delete"
+            histories.append((int.from_bytes(key[len(IMAGES) :], "big"), in_row))
+    assert len(dict(histories)) == len(histories), "an image has two histories"
+    assert {number for number, _ in histories} <= unended, "a history has no image, or has not ended with its delete"
     for key, (_, number, acts) in rows(view, ENDED_HISTORIES):
         assert ended.get(key) == number, f"the ended history of image {number} has no tombstone"
-        found.append((number, acts))
-    assert head.level >= history.LEVEL or not found, "there are histories before their feature level"
-    for number, acts in found:
+        histories.append((number, acts))
+    assert head.level >= history.LEVEL or not histories, "there are histories before their feature level"
+    for number, acts in histories:
         revisions = [history.Stored._make(act).revision for act in acts]
         assert 0 < len(acts) <= history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), f"size of history {number}"
         assert revisions == sorted(revisions), f"the history of image {number} is not in order"
@@ -251,7 +251,7 @@ def _check_retirements(view: View, images: list[Image]) -> None:
         zone = zones[name]
         assert not zone["live"], f"retired zone {name} is live"
         assert retirement["new_home"] in zones.keys() - {name}, f"retired zone {name} has no new home"
-        assert not any(one["endpoint"] for one in (zone, *zone["gateways"].values())), f"endpoints of retired {name}"
+        assert not any(row["endpoint"] for row in (zone, *zone["gateways"].values())), f"endpoints of retired {name}"
     for _, session in rows(view, SESSIONS):
         assert session["fenced"] or session["zone"] not in retired, f"a session of retired {session['zone']} is live"
     losers = zones if read_head(view).level >= public_images.LEVEL else retired  # any may drop a prefetched copy
@@ -314,10 +314,10 @@ def _check_session(view: View, session: Session) -> set[int]:
 
 
 def _check_metadefs(view: View, head: Head) -> None:
-    found = [metadef for _, metadef in rows(view, METADEFS)]
-    assert len(found) <= METADEFS_MAX, "there are too many namespaces of metadata definitions"
-    assert _keys(view, METADEFS) == {metadef_key(row["namespace"]) for row in found}, "keys of metadata definitions"
-    for row in found:
+    metadefs = [metadef for _, metadef in rows(view, METADEFS)]
+    assert len(metadefs) <= METADEFS_MAX, "there are too many namespaces of metadata definitions"
+    assert _keys(view, METADEFS) == {metadef_key(row["namespace"]) for row in metadefs}, "keys of metadata definitions"
+    for row in metadefs:
         assert row["revision"] <= head.revision, f"namespace {row['namespace']} has a revision above the current one"
 
 

@@ -55,24 +55,24 @@ def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
     new = server_of(image)
     if before is not None and old is not None:
         row = rows.read(ctx.view, rows.key_of(old))
-        if _drop(row, before):  # else it is forgotten, or the migration has yet to reach it
+        if _drop_backup(row, before):  # else it is forgotten, or the migration has yet to reach it
             if image is not None and new == old:
-                _add(ctx.view, row, image)
+                _add_backup(ctx.view, row, image)
             _save(ctx, row)
     if image is not None and new is not None and new != old:
         row = rows.read(ctx.view, rows.key_of(new))
-        _drop(row, image)
-        _add(ctx.view, row, image)
+        _drop_backup(row, image)
+        _add_backup(ctx.view, row, image)
         _save(ctx, row)
 
 
-def _drop(row: Row, image: Image) -> bool:
+def _drop_backup(row: Row, image: Image) -> bool:
     had = len(row.backups)
     row.backups = [number for number in row.backups if abs(number) != image["number"]]
     return len(row.backups) < had
 
 
-def _add(view: View, row: Row, image: Image) -> None:
+def _add_backup(view: View, row: Row, image: Image) -> None:
     is_copied = any(zone != zone_of(image) for zone in holders(image))
     position = len(_newer(row.images(view), image))
     row.backups.insert(position, -image["number"] if is_copied else image["number"])
@@ -80,7 +80,7 @@ def _add(view: View, row: Row, image: Image) -> None:
 
 
 def _newer(backups: Iterable[Image], image: Image) -> list[Image]:
-    return list(takewhile(lambda one: order(one) > order(image), backups))
+    return list(takewhile(lambda backup: order(backup) > order(image), backups))
 
 
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
@@ -91,9 +91,12 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     replicas = image["replication"]["zones"] if "replication" in image else {}
     # A copy that counts as missing may be on a disk that recovers. From level 6 on, it is missing as a last copy too,
     # until its zone offers it.
-    known: Image = {**image, "locations": [at for at in image["locations"] if at["status"] != "deleted"]}
-    there: list[Location] = [at | {"status": "active"} for at in known["locations"]]
-    copy: Image = {**image, "locations": there}
+    known: Image = {
+        **image,
+        "locations": [location for location in image["locations"] if location["status"] != "deleted"],
+    }
+    as_active: list[Location] = [location | {"status": "active"} for location in known["locations"]]
+    copy: Image = {**image, "locations": as_active}
     zones = [zone for zone in keepers(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
@@ -101,7 +104,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     if (server := server_of(image)) is None:
         return False
     row = rows.read(ctx.view, rows.key_of(server))
-    _drop(row, image)
+    _drop_backup(row, image)
     if ctx.head.level >= recovery_points.LEVEL:
         uploads.remember(ctx, row.key, image)
     of_other_points = (other for other in row.images(ctx.view) if not are_siblings(image, other))
@@ -184,9 +187,9 @@ def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
 
     Deleting an empty or lost backup is only a clean-up, and does not give up the server.
     """
-    own = (command.get("actor") or {}).get("zone")
+    sender_zone = (command.get("actor") or {}).get("zone")
     for name in holders(image):
-        if name == own:
+        if name == sender_zone:
             return True
         zone = get_zone(view, name)
         if zone and zone["live"]:
@@ -200,7 +203,7 @@ def _release(ctx: Context, row: Row, zones: list[str]) -> None:
             kept.release(ctx, zone, number)
 
 
-def _needed(ctx: Context, row: Row, zone: str) -> list[int]:
+def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     """Return the image numbers of the server's last copies that `zone` must still retain.
 
     A copy is needed until a newer recovery point has replaced it in that zone, or elsewhere if the rules no longer send
@@ -235,7 +238,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
 
     The row is deleted if the server no longer belongs in the report.
     """
-    needed = {zone: _needed(ctx, row, zone) for zone in row.last}
+    needed = {zone: _needed_last_copies(ctx, row, zone) for zone in row.last}
     for zone, numbers in row.last.items():
         for number in sorted({*numbers} - {*needed[zone]}):
             kept.release(ctx, zone, number)
@@ -256,7 +259,7 @@ def _save_alone(ctx: Context, row: Row) -> None:
         ctx.put(ROWS + row.key, row.packed())
 
 
-def _shares(row: Row) -> tuple[list[bytes], list[bytes]]:
+def _index_and_sum_keys(row: Row) -> tuple[list[bytes], list[bytes]]:
     """Return the server's keys in the index by age, and the keys of the totals that count it."""
     scopes = rows.in_scopes(row.key)
     made_s = int.from_bytes(row.place[GROUP_BYTES:], "big")
@@ -269,7 +272,7 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
     """Add the server to the index by age and to the totals of `group`. If `group` is None, remove the server from
     them.
     """
-    index, sums = _shares(row)
+    index, sums = _index_and_sum_keys(row)
     for key in index:
         if group is None:
             ctx.delete(key)
@@ -277,13 +280,13 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
             ctx.put(key, b"")
     for key in sums:
         if stored := ctx.row(key):
-            count, *what = stored
+            count, *group_fields = stored
         else:
             count = 0
-            what = [*group] if key.startswith(GROUPS + ALL) and group else []
+            group_fields = [*group] if key.startswith(GROUPS + ALL) and group else []
         count += -1 if group is None else 1
         if count:
-            ctx.put(key, pack([count, *what]))
+            ctx.put(key, pack([count, *group_fields]))
         else:
             ctx.delete(key)
 
@@ -309,17 +312,18 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
     Only the replica's own zone may do that, and on behalf of a user only if the replica is no longer active.
     """
     replicas = before["replication"]["zones"] if "replication" in before else {}
-    for at in before["locations"]:
-        replica = replicas.get(at["zone"] or "")
-        is_entitled = at["zone"] == actor.get("zone") and not (actor.get("project") and at["status"] == "active")
-        if replica is None or is_entitled or at in image["locations"]:
+    for copy in before["locations"]:
+        replica = replicas.get(copy["zone"] or "")
+        is_entitled = copy["zone"] == actor.get("zone") and not (actor.get("project") and copy["status"] == "active")
+        if replica is None or is_entitled or copy in image["locations"]:
             continue
         if replica.get("keep_s") or server_of(before):
             raise Refused(
                 "forbidden",
-                f"a replication rule protects the copy in zone {at['zone']}; only `zonegw data remove` there ends that",
-                key=at["key"],
-                zone=at["zone"],
+                f"a replication rule protects the copy in zone {copy['zone']}; "
+                "only `zonegw data remove` there ends that",
+                key=copy["key"],
+                zone=copy["zone"],
             )
 
 
@@ -430,7 +434,9 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
     new = places.updated(old, command["places"], STORES_MAX)
     if new != old:
         ctx.put(places.PLACES + zone.encode(), pack(new))
-        has_data = any(view.first_key(one).startswith(one) for one in ctx.layout.lists(view, "data_zone", zone))
+        has_data = any(
+            view.first_key(prefix).startswith(prefix) for prefix in ctx.layout.lists(view, "data_zone", zone)
+        )
         is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
         if is_relevant:
             judge_all_again(ctx)
@@ -499,17 +505,17 @@ def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
     An image counts as four of the `rows_max` rows.
     """
     images: list[Image] = []
-    following = None
+    next_key = None
     size = 0
     for key, packed in ctx.view.scan(position or IMAGES, prefix_end(IMAGES)):
         if 4 * len(images) >= rows_max or size >= _STEP_BYTES_MAX:
-            following = key
+            next_key = key
             break
         images.append(unpack_image(packed))
         size += len(packed)
     for image in images:
         follow(ctx, None, image)
-    return following
+    return next_key
 
 
 def check_rows(view: View) -> None:
@@ -521,7 +527,7 @@ def check_rows(view: View) -> None:
     for key, _ in view.scan(ROWS, prefix_end(ROWS)):
         row = rows.read(view, key.removeprefix(ROWS))
         images = list(row.images(view))
-        assert {rows.key_of(server_of(one) or ("", None)) for one in images} <= {row.key}, "foreign backups"
+        assert {rows.key_of(server_of(image) or ("", None)) for image in images} <= {row.key}, "foreign backups"
         assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
         verdict = verdicts.judge(view, queries.level(view), row)
         assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"
@@ -529,7 +535,7 @@ def check_rows(view: View) -> None:
             assert shares.holders(view, row.key) == {*verdict.shares}, "a server's shared volumes are not indexed"
         last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]}
         servers.add(row.key)
-        own_index, own_sums = _shares(row)
+        own_index, own_sums = _index_and_sum_keys(row)
         index.update(own_index)
         sums.update(own_sums)
     assert index == {key for key, _ in view.scan(BY_AGE, prefix_end(BY_AGE))}, "the index of servers is wrong"

@@ -23,8 +23,8 @@ def prefix(zone: str) -> bytes:
 
 
 def put(ctx: Context, zone: str, image: Image, *, is_last: bool) -> None:
-    here: Image = {**image, "locations": [at for at in image["locations"] if at["zone"] == zone]}
-    ctx.put(prefix(zone) + u64(image["number"]), (_LAST if is_last else _DELAYED) + compact_row(here))
+    in_zone: Image = {**image, "locations": [copy for copy in image["locations"] if copy["zone"] == zone]}
+    ctx.put(prefix(zone) + u64(image["number"]), (_LAST if is_last else _DELAYED) + compact_row(in_zone))
 
 
 def release(ctx: Context, zone: str, number: int) -> None:

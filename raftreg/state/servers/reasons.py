@@ -40,11 +40,11 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
     group = verdict.group
     newest = verdict.newest
     finding = verdict.finding
-    there = ", ".join(group.holders)
+    zones = ", ".join(group.holders)
     if group.state == "deleted" and verdict.deleted_s:
         return f"it was deleted at {moment(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
     if verdict.awaited:
-        return f"its shared volumes are saved with server {verdict.awaited!r:.80}, which can't restore them in {there}"
+        return f"its shared volumes are saved with server {verdict.awaited!r:.80}, which can't restore them in {zones}"
     if group.state in ("volumes", "vtpm"):
         if newest and recovery_points.is_of_volumes(newest):
             return (
@@ -56,9 +56,9 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
         return _result(finding)
     assert newest is not None, "a server without a backup has a finding"
     if group.state == "safe":
-        return f"its newest backup is in {there}"
+        return f"its newest backup is in {zones}"
     if group.state == "owner_unknown":
-        return f"its project can't log in to {there}; `zonegw status` there says why"
+        return f"its project can't log in to {zones}; `zonegw status` there says why"
     if group.state == "drill_failed":
         return "it failed its last drill"
     if group.state == "no_rule":
@@ -116,10 +116,10 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
         yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
     base = root["properties"].get("base_image_ref", "")
     if _is_uuid(base):
-        found = get_image(view, {"uuid": base})
-        copies = found["locations"] if found and "deleted" not in found and found["size"] else []
+        image = get_image(view, {"uuid": base})
+        copies = image["locations"] if image and "deleted" not in image and image["size"] else []
         # A prefetched copy counts too: its zone keeps it once the original is unreachable.
-        if not any(at["status"] == "active" and at["zone"] not in (None, verdict.group.zone) for at in copies):
+        if not any(copy["status"] == "active" and copy["zone"] not in (None, verdict.group.zone) for copy in copies):
             yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
 
 

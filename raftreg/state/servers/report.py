@@ -67,10 +67,10 @@ class Report:
         self._now_us = now_us
         self._selection = selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
-        self._trouble = cache(self._trouble_of)
+        self._zone_problem = cache(self._find_zone_problem)
         self._level = level(view)
 
-    def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
+    def _find_zone_problem(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on a zone now, as a server state and a message, or None if it can."""
         if name is None:
             return None
@@ -89,19 +89,23 @@ class Report:
         """Return the state to report for a group of servers, given the zones' health, and the reason if a zone is the
         cause.
         """
-        home = self._trouble(group.zone)
-        there = [self._trouble(zone) for zone in group.holders]
+        home_problem = self._zone_problem(group.zone)
+        holder_problems = [self._zone_problem(zone) for zone in group.holders]
         is_copied = group.state in _COPIED or (group.state in ("volumes", "vtpm") and group.holders)
-        if home and home[0] == "zone_retired" and (is_copied or group.state in ("no_rule", "no_backup")):
-            then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
-            return home[0], f"{home[1]}: {then}"
+        if (
+            home_problem
+            and home_problem[0] == "zone_retired"
+            and (is_copied or group.state in ("no_rule", "no_backup"))
+        ):
+            advice = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
+            return home_problem[0], f"{home_problem[1]}: {advice}"
         if is_copied:
-            first = there[0] if there else None
-            if first and None not in there:
+            first = holder_problems[0] if holder_problems else None
+            if first and None not in holder_problems:
                 state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
                 return state, f"its copy may be lost: {first[1]}"
-            if home and home[0] == "zone_away":
-                return home[0], f"{home[1]}; later backups are unknown"
+            if home_problem and home_problem[0] == "zone_away":
+                return home_problem[0], f"{home_problem[1]}; later backups are unknown"
         return group.state, None
 
     @cached_property
@@ -113,10 +117,10 @@ class Report:
         prefix = GROUPS + self._scope
         wanted = self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
-            count, *what = unpack_row(packed)
-            if not what:  # only the row for all servers has the group's fields
-                what = unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:]
-            group = Group(*what)
+            count, *group_fields = unpack_row(packed)
+            if not group_fields:  # only the row for all servers has the group's fields
+                group_fields = unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:]
+            group = Group(*group_fields)
             if wanted.zones and group.zone not in wanted.zones:
                 continue
             if wanted.only_in and [wanted.only_in] != group.holders:
@@ -129,7 +133,7 @@ class Report:
         return max(0, self._now_us - time_us) // 1_000_000
 
     def _is_restorable(self, group: Group) -> bool:
-        return group.state != "owner_unknown" and None in map(self._trouble, group.holders)
+        return group.state != "owner_unknown" and None in map(self._zone_problem, group.holders)
 
     def sums(self) -> ServerSums:
         """Return the totals of the selected servers, overall and by zone. `ages` is filled only if no filter is set."""
@@ -173,16 +177,16 @@ class Report:
         from the youngest ranges, so the result never looks better than reality.
         """
         now_h = self._now_us / 3_600_000_000
-        found = Counter[int]()
+        counts = Counter[int]()
         first = HOURS + max(1, math.ceil(now_h - AGES_H[-1])).to_bytes(4, "big")
         for key, row in self._view.scan(first, prefix_end(HOURS), reverse=True):
             age_h = now_h - int.from_bytes(key.removeprefix(HOURS), "big")
             (count,) = unpack_row(row)
-            bound_h = next((most for most in AGES_H if age_h <= most), 0)
-            found[bound_h] += max(0, count - doubtful)
+            bound_h = next((max_h for max_h in AGES_H if age_h <= max_h), 0)
+            counts[bound_h] += max(0, count - doubtful)
             doubtful = max(0, doubtful - count)
-        ranges: list[AgeRange] = [{"max_s": most * 3600, "servers": found[most]} for most in AGES_H]
-        return [*ranges, {"max_s": None, "servers": servers - sum(found[most] for most in AGES_H)}]
+        ranges: list[AgeRange] = [{"max_s": max_h * 3600, "servers": counts[max_h]} for max_h in AGES_H]
+        return [*ranges, {"max_s": None, "servers": servers - sum(counts[max_h] for max_h in AGES_H)}]
 
     def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
         """Return a page of the selected servers, and the next `after`, or None at the end.
@@ -196,14 +200,14 @@ class Report:
             return [(rank + key.removeprefix(prefix), prefix)] if rank >= after[:1] and key.startswith(prefix) else []
 
         heads = sorted(
-            one for prefix, _, state, _ in self._groups for one in following(prefix, _RANKS.get(state, b"0"))
+            head for prefix, _, state, _ in self._groups for head in following(prefix, _RANKS.get(state, b"0"))
         )
         servers: list[ServerReport] = []
         while heads and len(servers) < rows_max:
             after, prefix = heapq.heappop(heads)
             key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after[1:])
             row = rows.read(self._view, key)
-            server = self._described(row)
+            server = self._describe(row)
             servers.append(server)
             if row.last and not (server["copy"] and server["copy"]["deleted"]):  # `server forget` must see a last copy
                 server["backups"] = self._backups(row)
@@ -216,23 +220,27 @@ class Report:
         ID.
         """
         prefix = ROWS + rows.id_key(server)
-        found = []
+        reports = []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
             row = rows.read(self._view, key.removeprefix(ROWS))
-            found.append(self._described(row) | {"backups": self._backups(row)})
-        return [one for one in found if self._selection.project in (None, one["project"])]
+            reports.append(self._describe(row) | {"backups": self._backups(row)})
+        return [report for report in reports if self._selection.project in (None, report["project"])]
 
     def _backups(self, row: Row) -> list[ServerBackup]:
         images = sorted((*row.images(self._view), *row.last_copies(self._view)), key=order)
         return [_backup(row, image) for image in reversed(images)]
 
-    def _described(self, row: Row) -> ServerReport:
+    def _describe(self, row: Row) -> ServerReport:
         verdict = verdicts.judge(self._view, self._level, row)
         state, reason = self._state(verdict.group)
         reason = reason or reasons.reason(self._view, row, verdict)
         is_left_out = state == "deleted" and verdict.deleted_s is not None
-        if self._level >= recovery_points.LEVEL and verdict.point and all(map(self._trouble, verdict.group.holders)):
-            older = verdicts.judge(self._view, self._level, row, lambda zone: not self._trouble(zone))
+        if (
+            self._level >= recovery_points.LEVEL
+            and verdict.point
+            and all(map(self._zone_problem, verdict.group.holders))
+        ):
+            older = verdicts.judge(self._view, self._level, row, lambda zone: not self._zone_problem(zone))
             if older.point:
                 verdict = older
         server, project = verdict.server
@@ -258,11 +266,11 @@ class Report:
         }
 
     def _scrubs(self, verdict: Verdict) -> list[StoreScrub]:
-        active = [at for image in verdict.point for at in image["locations"] if at["status"] == "active"]
+        active = [copy for image in verdict.point for copy in image["locations"] if copy["status"] == "active"]
         return [
             {"zone": zone, "store": store, "verified_at": rows.verified_in(self._view, zone).get(store)}
             for zone in verdict.group.holders
-            for store in sorted({at["store"] for at in active if at["zone"] == zone})
+            for store in sorted({copy["store"] for copy in active if copy["zone"] == zone})
         ]
 
     def _name(self, row: Row, verdict: Verdict) -> str | None:

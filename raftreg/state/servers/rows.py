@@ -142,8 +142,8 @@ class Row:
 
     def last_in(self, view: View, zone: str) -> list[Image]:
         """Return the zone's last copies, the newest first."""
-        found = (kept.last_copy(view, zone, number) for number in self.last.get(zone, ()))
-        return sorted(filter(None, found), key=order, reverse=True)
+        copies = (kept.last_copy(view, zone, number) for number in self.last.get(zone, ()))
+        return sorted(filter(None, copies), key=order, reverse=True)
 
     def last_copies(self, view: View) -> list[Image]:
         """Return the server's last copies in all zones, newest first. An image occurs once for each zone that retains

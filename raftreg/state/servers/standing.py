@@ -27,25 +27,25 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     record = image
     if record is None and number:
         record = kept.get(view, zone, number)
-    keys = [at["key"] for at in _in_zone(record, zone)] if record else []
-    found: CopyStanding = {"standing": "live", "number": number, "keys": keys, "successors": []}
+    keys = [location["key"] for location in _in_zone(record, zone)] if record else []
+    result: CopyStanding = {"standing": "live", "number": number, "keys": keys, "successors": []}
     if image is not None:
-        return found
+        return result
     if number and kept.is_last(view, zone, number):
         if record and not recovery_points.holders(record):
-            found["is_missing"] = True
-        return found | {"standing": "last"}
+            result["is_missing"] = True
+        return result | {"standing": "last"}
     if (server := copy.get("backup_of")) is None:
-        return found | {"standing": "deleted" if number else "unknown"}
+        return result | {"standing": "deleted" if number else "unknown"}
     row = rows.read(view, rows.key_of((server["server"], server["project"])))
     order = recovery_points.order({"created_at": 0, **copy, "number": number})
-    newer = list(takewhile(lambda one: recovery_points.order(one) > order, row.recent(view)))
+    newer = list(takewhile(lambda backup: recovery_points.order(backup) > order, row.recent(view)))
     was_counted = tombstone is not None and zone in tombstone["holders"]
     is_newest = all(recovery_points.are_siblings(server, image.get("backup_of", {})) for image in newer)
     after = (0, 0) if was_counted and is_newest else order
     if successors := _successors(view, row, zone, after):
-        found["successors"] = [[_in_zone(image, zone) for image in point] for point in successors]
-        return found | {"standing": "superseded"}
+        result["successors"] = [[_in_zone(image, zone) for image in point] for point in successors]
+        return result | {"standing": "superseded"}
     standing: Standing = "unrecorded"
     if number is None:
         standing = "unknown"
@@ -53,7 +53,7 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
         standing = "given_up" if was_counted or read_head(view).level >= LEVEL else "unrecorded"
     elif has_moved(newer, zone) or (record is not None and zone not in row.last and not _is_wanted(newer, zone)):
         standing = "unneeded"
-    return found | {"standing": standing}
+    return result | {"standing": standing}
 
 
 def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone | None]:
@@ -61,12 +61,12 @@ def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone
 
     After a restore the image may have another number, and its UUID may belong to another image.
     """
-    if (found := view.get(uuid_key(copy["uuid"]))) is None:
+    if (packed_number := view.get(uuid_key(copy["uuid"]))) is None:
         remains = archived.by_uuid(view, copy["uuid"])
         if remains and copy.get("number", remains.number) == remains.number:
             return remains.number, None, None
         return None, None, None
-    number = int.from_bytes(found, "big")
+    number = int.from_bytes(packed_number, "big")
     image = read_image(view, number)
     tombstone = None if image else unpack(view.get(tombstone_key(number)) or b"")
     is_same = copy.get("number", number) == number or copy.get("created_at") == (image or tombstone or {})["created_at"]
@@ -96,4 +96,4 @@ def _is_wanted(images: list[Image], zone: str) -> bool:
 
 
 def _in_zone(image: Image, zone: str) -> list[Location]:
-    return [at for at in image["locations"] if at["zone"] == zone]
+    return [location for location in image["locations"] if location["zone"] == zone]

@@ -84,10 +84,10 @@ class Verdict(NamedTuple):
 
     @property
     def lacks(self) -> set[str]:
-        found = set[str](self.finding["lacks"] if self.finding else ())
+        lacking = set[str](self.finding["lacks"] if self.finding else ())
         if root := next((image for image in (*self.latest, *self.point) if disk_of(image)[0] == 1), None):
-            found |= server_description.lacks(root["properties"], root["created_at"] / 1e6)
-        return found
+            lacking |= server_description.lacks(root["properties"], root["created_at"] / 1e6)
+        return lacking
 
     @property
     def was_missed(self) -> bool:
@@ -115,8 +115,8 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
         whole = recovery_points.RecoveryPoint([_backup(view, image) for image in point])
         return not whole.flaw and zone in whole.zones
 
-    there = sorted((image for image in images if zone in keepers(image)), key=order, reverse=True)
-    return list(filter(is_usable, recovery_points.complete_points(there)))
+    in_zone = sorted((image for image in images if zone in keepers(image)), key=order, reverse=True)
+    return list(filter(is_usable, recovery_points.complete_points(in_zone)))
 
 
 def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
@@ -124,12 +124,12 @@ def judge(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bo
 
     `row.is_listed` must be true. `can_read(zone)` returns whether that zone's copies count; by default all do.
     """
-    verdict = alone = _judge_alone(view, level, row, can_read)
+    verdict = alone = _evaluate_alone(view, level, row, can_read)
     if level < recovery_points.LEVEL or alone.group.state not in ("safe", "behind"):
         return alone
     for key, (server, disks) in alone.shares.items():
         other = rows.read(view, key)
-        holder = _judge_alone(view, level, other, can_read) if other.has_data else None
+        holder = _evaluate_alone(view, level, other, can_read) if other.has_data else None
         zones = [zone for zone in verdict.group.holders if holder and _is_restorable(holder, alone.group.zone, zone)]
         if not (holder and zones and server_disks.holds((image["properties"] for image in holder.point), disks)):
             return alone._replace(group=alone.group._replace(state="volumes"), awaited=server)
@@ -144,7 +144,7 @@ def _is_restorable(verdict: Verdict, source: str | None, target: str) -> bool:
     return is_restored and group.zone == source and target in group.holders
 
 
-def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:
+def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:
     last = row.last_copies(view)
     finding = row.finding
     if (newest := _newest(view, level, row, last)) is None:
@@ -159,7 +159,7 @@ def _judge_alone(view: View, level: int, row: Row, can_read: Callable[[str], boo
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
     point = [images[backup.id] for backup in chosen.backups] if chosen else []
     zones = chosen.zones if chosen else []
-    usable = [at for at in zones if server[1] not in doubts_of(view, at)["owners"]]
+    usable = [holder for holder in zones if server[1] not in doubts_of(view, holder)["owners"]]
     group = Group(zone, "behind", usable or zones)
     finding = finding if finding and finding["zone"] == zone else None
     latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []
@@ -175,11 +175,11 @@ def with_siblings(image: Image, others: Iterable[Image]) -> list[Image]:
     """Return a backup and the other disks of its recovery point, by disk. `others` is consumed only as far as
     needed.
     """
-    found = {disk_of(image): image}
-    siblings = (other for other in others if are_siblings(image, other) and disk_of(other) not in found)
+    by_disk = {disk_of(image): image}
+    siblings = (other for other in others if are_siblings(image, other) and disk_of(other) not in by_disk)
     for sibling in islice(siblings, disk_of(image)[1] - 1):
-        found[disk_of(sibling)] = sibling
-    return [found[disk] for disk in sorted(found)]
+        by_disk[disk_of(sibling)] = sibling
+    return [by_disk[disk] for disk in sorted(by_disk)]
 
 
 def are_siblings(image: Image, other: Image) -> bool:
@@ -228,25 +228,25 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
 
     The image of each yielded backup is added to `images` under its UUID.
     """
-    intact = [image for at in row.last for image in rows.intact(view, at, row.last_in(view, at))]
+    intact = [image for holder in row.last for image in rows.intact(view, holder, row.last_in(view, holder))]
     if level < recovery_points.LEVEL:
         intact = [image for image in intact if places.is_beyond(view, image, zone)]
     intact.sort(key=order, reverse=True)
     newest_first = heapq.merge(row.images(view, copied=True), intact, key=order, reverse=True)
     for _, records in groupby(newest_first, order):
         image, *others = records  # each zone's last copy has a record of its own
-        locations = [at for record in (image, *others) for at in record["locations"]]
+        locations = [copy for record in (image, *others) for copy in record["locations"]]
         whole = image | {"locations": locations}
         images[image["uuid"]] = whole
         if level < recovery_points.LEVEL:
             backup = backup_in(whole)
             backup.status = "active"
             backup.by_admin = True
-            apart = {at["zone"] for record in (image, *others) for at in places.separate(view, record, zone)}
+            apart = {copy["zone"] for record in (image, *others) for copy in places.separate(view, record, zone)}
         else:
             backup = _backup(view, whole)
-            apart = {at["zone"] for at in places.outside(view, whole, zone) if zone_of(image) == zone}
-        backup.copies = [at for at in backup.copies if at != zone and at in apart]
+            apart = {copy["zone"] for copy in places.outside(view, whole, zone) if zone_of(image) == zone}
+        backup.copies = [holder for holder in backup.copies if holder != zone and holder in apart]
         yield backup
 
 

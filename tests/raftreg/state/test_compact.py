@@ -79,7 +79,7 @@ def test_short_and_long_values_are_ordered_and_lead_to_their_number(sort):
 def test_values_with_the_same_hash_are_told_apart(life, monkeypatch):
     twins = "plumless", "buckeroo"
     assert crc32(twins[0].encode()) == crc32(twins[1].encode())
-    monkeypatch.setattr(indexes, "_of_data", lambda _: b"p" * 8)
+    monkeypatch.setattr(indexes, "_data_key_prefix", lambda _: b"p" * 8)
     for name in twins:
         life.ok({"op": "register_zone", "zone": name})
         life.ok(create(name, owner=name, home_zone=name, tags=list(twins), locations=[location(name, twins[0])]))

@@ -65,7 +65,7 @@ def defective(monkeypatch: pytest.MonkeyPatch) -> None:
 
         return action
 
-    for table in (machine._OPS, sessions._INNER):
+    for table in (machine._OPS, sessions._INNER_HANDLERS):
         for op in ("create_image", "update_image", "delete_image", "allocate_ids", "atomic", "grant_block"):
             if op in table:
                 monkeypatch.setitem(table, op, broken(table[op]))

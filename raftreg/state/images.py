@@ -8,59 +8,28 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import archived, image_rows, kept_acts, late_hashes, locations, predecessors, replication
-from raftreg.state.commands import (
-    ATTRIBUTE_VERSIONS_MAX,
-    DEFAULTS,
-    IMPORT_OPS,
-    LOCATIONS_MAX,
-    MEMBER_PREFIX,
-    NUMBER_MAX,
-    PROPERTY_PREFIX,
-    VISIBILITIES,
-    Invalid,
-)
+from raftreg.state import archived, late_hashes, locations, predecessors, replication
+from raftreg.state.commands import DEFAULTS, LOCATIONS_MAX, MEMBER_PREFIX, PROPERTY_PREFIX, VISIBILITIES, Invalid
 from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
-from raftreg.state.image_rows import compact_row, is_compact, read_image, unpack_image
+from raftreg.state.image_lookup import find_image
 from raftreg.state.image_rules import is_borrowed, rules_at
-from raftreg.state.indexes import PLAIN
-from raftreg.state.numbers import claim
-from raftreg.state.projects import charges
+from raftreg.state.image_writes import OTHERS, record_change, remove, save_changed, save_new
 from raftreg.state.schema import (
-    Audience,
-    Command,
     CreateImage,
     DeleteImage,
     Image,
-    ImageRef,
     ImageRemoved,
     ImageWritten,
-    ImportImage,
     Member,
-    OfferCopy,
-    Result,
     Session,
     Tombstone,
     UpdateImage,
 )
 from raftreg.state.servers import backups, standing
 from raftreg.state.servers import changes as servers
-from raftreg.state.tables import (
-    INDEXED,
-    audience,
-    image_key,
-    index_keys,
-    pack,
-    plan_of_changed,
-    tombstone_key,
-    u64,
-    uuid_key,
-)
+from raftreg.state.tables import audience, pack, tombstone_key, uuid_key
 from raftreg.state.zones import require_zone, zone_row
-
-OTHERS = "*"
-"""The key in `attribute_versions` that stands for all unlisted attributes. Without this key, their version is 1."""
 
 _TRANSITIONS = {
     "queued": ("saving", "active"),
@@ -83,8 +52,6 @@ _BLANK: dict[str, Any] = {
 }
 # They describe the image's data, and are fixed once it has data.
 _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
-# The parts of an image whose length clients choose. All others but `attribute_versions` have a few bytes each.
-_CONTENT = ("name", "owner", "os_hash_value", "tags", "properties", "locations", "members")
 
 
 # -- create -------------------------------------------------------------------------------------------------------
@@ -115,56 +82,6 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     return _written(image)
 
 
-def save_new(
-    ctx: Context,
-    command: CreateImage | ImportImage | OfferCopy,
-    image: Image,
-    number: int | None = None,
-    session: Session | None = None,
-    *,
-    like: Image | None = None,
-) -> None:
-    """Store a new image under `number`, or under the next free number. Raises Refused before anything is written.
-
-    `like` is an earlier version of the image that the registry has lost. With it, the image keeps that version's server
-    and replicas, and the caller must have checked the number.
-    """
-    _set_derived_fields(ctx, command, like, image)
-    charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
-    if number is not None and like is None:
-        claim(ctx, command, number, session)
-    image["number"] = ctx.head.next_id if number is None else number
-    packed = packed_row(ctx, image)
-    if number is None:
-        number = ctx.issue(1)
-    ctx.next_revision()
-    level = ctx.head.format
-    if level >= image_rows.LEVEL:
-        ctx.insert(image_key(number), compact_row(image))
-        ctx.reindex(number, None, image)
-    else:
-        ctx.insert(image_key(number), packed)
-    ctx.put_derived(uuid_key(image["uuid"]), u64(number))
-    if ctx.layout is PLAIN:
-        ctx.put_index_keys(index_keys(image))
-    for project in charged:
-        ctx.charge(project)
-    if "replication" in image:
-        replication.count(ctx, None, image)
-    if level >= backups.LEVEL:
-        servers.follow(ctx, None, image)
-    ctx.head.images += 1
-    _record(ctx, command, image, packed, [], None)
-
-
-def _set_derived_fields(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
-    """Set the fields that the registry derives for an image before it is stored: `replication` and `backup_of`."""
-    undeleted = command.get("undeleted") if command["op"] == "update_image" else None
-    replication.plan(ctx, before, image, undeleted)
-    if ctx.head.format >= backups.LEVEL:
-        backups.stamp(ctx, before, image, command.get("actor") or {})
-
-
 def _set_listed_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
     """Set the zones whose listings show the image; None means all zones. Refuse unknown and retired zones."""
     for zone in zones or ():
@@ -173,35 +90,6 @@ def _set_listed_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
         image.pop("listed_in", None)
     else:
         image["listed_in"] = zones
-
-
-def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes:
-    """Give the image the next revision, and return it packed for its change record. Raises Refused if it is too large.
-
-    To make the image fit, old entries of `attribute_versions` are merged first. A change that adds no content is never
-    too large, so that a full image can be deactivated, unprotected and made smaller.
-    """
-    image["revision"] = ctx.head.revision + 1
-    packed = pack(image)
-    if ctx.head.is_first_release:
-        return packed
-    limit = rules_at(ctx.head.level).image_bytes_max
-    while len(packed) > limit:
-        listed = len(image["attribute_versions"].keys() - {OTHERS})
-        if not listed:
-            break
-        _merge_attribute_versions(image, kept=listed // 2)
-        packed = pack(image)
-    if len(packed) > limit and (before is None or _content_bytes(image) > _content_bytes(before)):
-        raise Refused(
-            "invalid",
-            f"the image would have {len(packed)} bytes; {limit} are allowed: remove properties, members or locations",
-        )
-    return packed
-
-
-def _content_bytes(image: Mapping[str, object]) -> int:
-    return len(pack([image[name] for name in _CONTENT]))
 
 
 def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Image:
@@ -222,131 +110,7 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
     return image  # type: ignore[no-any-return]
 
 
-def _record(
-    ctx: Context, command: Command, image: Image, packed: bytes | None, changed: list[str], before: Audience | None
-) -> None:
-    """Append an image's change record to the changefeed. `packed` is None for a delete.
-
-    `before` describes who could see the image before the change; it is None if that has not changed.
-    """
-    fields: dict[str, object] = {
-        "number": image["number"],
-        "uuid": image["uuid"],
-        "version": image["version"],
-        "changed": changed,
-    }
-    if before is not None:
-        fields["before"] = before
-    if packed is None:
-        ctx.record("image", command, {**fields, "deleted": True})
-    else:
-        ctx.record("image", command, fields, "image", packed)
-
-
-# -- finding ------------------------------------------------------------------------------------------------------
-
-
-def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[bytes, Image]:
-    """Return the stored row and the decoded image that `ref` names.
-
-    Raises Refused if the image is unknown or deleted, or if the number and the UUID belong to different images.
-    """
-    number = _number_of(ctx, ref, session)
-    packed = ctx.get(image_key(number))
-    if packed is None:
-        tombstone: Tombstone | None = ctx.row(tombstone_key(number))
-        if tombstone is None:
-            _refuse_archived(ctx, ref, number)
-            raise Refused("image_not_found", f"no image has {_describe_ref(ref)}")
-        _require_same(tombstone, ref)
-        raise Refused(
-            "image_deleted",
-            f"the image with {_describe_ref(ref)} was deleted",
-            number=number,
-            uuid=tombstone["uuid"],
-            version=tombstone["version"],
-            revision=tombstone["revision"],
-        )
-    image = unpack_image(packed)
-    _require_same(image, ref)
-    return packed, image
-
-
-def _refuse_archived(ctx: Context, ref: ImageRef, number: int) -> None:
-    remains = archived.by_uuid(ctx.view, ref["uuid"]) if "uuid" in ref else None
-    if remains is None:
-        remains = archived.find(ctx.view, {"number": number})
-    if remains is not None:
-        _require_same(remains._asdict(), ref)
-        raise Refused(
-            "image_deleted", f"the image with {_describe_ref(ref)} was deleted", **remains._asdict(), version=None
-        )
-
-
-def _number_of(ctx: Context, ref: ImageRef, session: Session | None) -> int:
-    if "sequence" in ref:
-        return _created_by(ctx, ref["sequence"], session)
-    number = ref.get("number")
-    if "uuid" not in ref:
-        assert number is not None
-        return number
-    packed_number = ctx.get(uuid_key(ref["uuid"]))
-    if packed_number is not None:
-        return int.from_bytes(packed_number, "big")
-    # With a number, `_require_same` finds the mismatch.
-    return NUMBER_MAX + 1 if number is None else number
-
-
-def _created_by(ctx: Context, sequence: int, session: Session | None) -> int:
-    if session is None:
-        raise Refused("invalid", "an image is named by sequence only inside its gateway's session")
-    stored = ctx.session_result(session["session"], sequence)
-    if stored is not None and "ok" in stored.result:
-        ok = stored.result["ok"]
-        if "image" in ok and ok["version"] == 1:
-            return ok["number"]
-    raise Refused("image_not_found", f"operation {sequence} of this session created no image, or is too old to tell")
-
-
-def _require_same(image: Mapping[str, object], ref: ImageRef) -> None:
-    if ref.get("number", image["number"]) != image["number"] or ref.get("uuid", image["uuid"]) != image["uuid"]:
-        raise Refused(
-            "image_mismatch",
-            f"{_describe_ref(ref)} are not the same image; name it by one of them",
-            number=ref.get("number"),
-            uuid=ref.get("uuid"),
-        )
-
-
-def _describe_ref(ref: ImageRef) -> str:
-    return " and ".join(f"{kind} {value}" for kind, value in ref.items())
-
-
-# -- stored results -----------------------------------------------------------------------------------------------
-
-
-def without_images(ctx: Context, result: Result) -> Result:
-    """Return a result as it is stored for retries: without copies of images."""
-    kind = "ok" if "ok" in result else "error"
-    kept: dict[str, Any] = cast(Any, result)[kind].copy()
-    if "image" in kept:
-        kept["image"] = None
-    if "cause" in kept and not ctx.head.is_first_release:
-        kept["cause"] = {name: value for name, value in kept["cause"].items() if name != "image"}
-    if "results" in kept:
-        kept["results"] = [without_images(ctx, inner) for inner in kept["results"]]
-    return cast(Result, {kind: kept})
-
-
-def with_current_images(ctx: Context, result: Result) -> Result:
-    """Return a stored result for a retry: with the image in its current state, or None if it was deleted."""
-    ((kind, body),) = result.items()
-    current = dict(cast("Mapping[str, Any]", body))
-    if "image" in current and "number" in current:
-        current["image"] = read_image(ctx.view, current["number"])
-    if "results" in current:
-        current["results"] = [with_current_images(ctx, inner) for inner in current["results"]]
-    return cast(Result, {kind: current})
+# -- checks of update and delete ----------------------------------------------------------------------------------
 
 
 def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Image) -> None:
@@ -451,56 +215,6 @@ def _written(image: Image) -> ImageWritten:
         "revision": image["revision"],
         "image": image,
     }
-
-
-def save_changed(
-    ctx: Context,
-    command: Command,
-    packed: bytes,
-    before: Image,
-    image: Image,
-    changed: list[str],
-    *,
-    keeps_date: bool = False,
-    like: Image | None = None,
-) -> None:
-    """Store `image` as the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
-
-    Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota. If `like` is
-    given, the image takes its server and replicas from that version instead of `before`. Then quotas are not enforced,
-    and no later update conflicts with this change.
-    """
-    _set_derived_fields(ctx, command, like or before, image)
-    is_import = command["op"] in IMPORT_OPS or like is not None
-    charged = charges(ctx, before, image, by_quota=not is_import)
-    if image["revision"] <= ctx.epoch()["revision"]:
-        image["epoch_version"] = image["version"]
-    image["version"] += 1
-    if not keeps_date:
-        image["updated_at"] = ctx.time_us
-    if not is_import:  # a user's pending write must not conflict with an import pass
-        image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
-    if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
-        _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
-    new = packed_row(ctx, image, before)
-    ctx.next_revision()
-    if is_compact(packed):  # only the migration converts a row
-        row = kept_acts.carried_over(ctx, image["number"], packed, compact_row(image))
-        ctx.replace(image_key(image["number"]), packed, row)
-        ctx.reindex(image["number"], before, image)
-    else:
-        ctx.replace(image_key(image["number"]), packed, new)
-    for project in charged:
-        ctx.charge(project)
-    if "replication" in image or "replication" in before:
-        replication.count(ctx, before, image)
-    if ctx.head.format >= backups.LEVEL:
-        servers.follow(ctx, before, image)
-    if ctx.layout is PLAIN:
-        _reindex_plain(ctx, before, image, changed)
-    seen_by = audience(before, ctx.head.level)
-    has_same_audience = seen_by == audience(image, ctx.head.level)
-    _record(ctx, command, image, new, changed, None if has_same_audience else seen_by)
 
 
 def _check_conflicts(
@@ -642,28 +356,6 @@ def _formats(image: Image) -> tuple[str | None, str | None]:
     return image["disk_format"], image["container_format"]
 
 
-def _merge_attribute_versions(image: Image, kept: int) -> None:
-    """Shrink `attribute_versions` by merging all but its `kept` newest entries into OTHERS.
-
-    This can cause false conflicts, but hides no real one.
-    """
-    versions = image["attribute_versions"]
-    oldest_first = sorted((version, name) for name, version in versions.items() if name != OTHERS)
-    for version, name in oldest_first[: len(oldest_first) - kept]:
-        del versions[name]
-        versions[OTHERS] = max(versions.get(OTHERS, 1), version)
-
-
-def _reindex_plain(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
-    moving = INDEXED.intersection([*changed, "updated_at"])
-    plan = plan_of_changed(moving, any(name.startswith(MEMBER_PREFIX) for name in changed))
-    old = set(index_keys(before, plan))
-    new = set(index_keys(image, plan))
-    for key in sorted(old - new):
-        ctx.delete_derived(key)
-    ctx.put_index_keys(sorted(new - old))
-
-
 # -- delete -------------------------------------------------------------------------------------------------------
 
 
@@ -683,28 +375,11 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))
     ctx.head.tombstones += 1
-    _record(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
+    record_change(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
     removed = ImageRemoved(number=number, uuid=image["uuid"], version=image["version"], revision=image["revision"])
     if is_rotated and session is not None and ctx.head.level >= standing.LEVEL:
         removed["rotated"] = True  # a restored registry may get this delete before the newer backup
     return removed
-
-
-def remove(ctx: Context, image: Image) -> None:
-    """Remove an image's row, its rows in the listing indexes, and its share of the totals of projects and rules."""
-    for project in charges(ctx, image, None):
-        ctx.charge(project)
-    replication.count(ctx, image, None)
-    row = ctx.get(image_key(image["number"]))
-    assert row is not None
-    ctx.delete(image_key(image["number"]))
-    kept_acts.move_out(ctx, image["number"], row)
-    if is_compact(row):
-        ctx.reindex(image["number"], image, None)
-    if ctx.layout is PLAIN:
-        for key in index_keys(image):
-            ctx.delete_derived(key)
-    ctx.head.images -= 1
 
 
 def _tombstone(ctx: Context, image: Image) -> Tombstone:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, cast
 
-from raftreg.state import archived, images, locations, places
+from raftreg.state import archived, image_lookup, image_writes, locations, places
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import read_image, unpack_image
 from raftreg.state.image_rules import (
@@ -85,7 +85,7 @@ def import_image(ctx: Context, command: ImportImage) -> ImportStep:
     """
     outcome, before, image, differs = _plan(ctx, command)
     if before is None:
-        images.save_new(ctx, command, image)
+        image_writes.save_new(ctx, command, image)
     elif image != before:
         _save(ctx, command, before, image)
     was_marked = before is not None and command["zone"] in before.get("imported", ())
@@ -99,7 +99,7 @@ def try_import(view: View, command: ImportImage) -> ImportStep:
     ctx = Context(view)
     outcome, before, image, differs = _plan(ctx, command)
     charges(ctx, before, image, by_quota=False)
-    images.packed_row(ctx, image, before)
+    image_writes.packed_row(ctx, image, before)
     return _step_result(ctx, image["uuid"], image["number"] or None, outcome, differs)
 
 
@@ -113,7 +113,7 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
     taken = ctx.get(uuid_key(record["uuid"]))
     if taken is None and archived.by_uuid(ctx.view, record["uuid"]) is None and not command.get("exported"):
         return _Plan("created", None, _add_copies(ctx, None, record, given), [])
-    _, before = images.find_image(ctx, {"uuid": record["uuid"]}, None)
+    _, before = image_lookup.find_image(ctx, {"uuid": record["uuid"]}, None)
     if command.get("exported"):
         return _plan_exported(ctx, command, before, record)
     start = before
@@ -365,7 +365,7 @@ def _save(ctx: Context, command: ImportImage | WithdrawImport | FinishImport, be
     packed = ctx.get(image_key(before["number"]))
     assert packed is not None
     changed = _differences(before, image, ("home_zone", "locations", "listed_in", "imported", *_GLANCE_QUIRKS))
-    images.save_changed(ctx, command, packed, before, image, changed, keeps_date=True)
+    image_writes.save_changed(ctx, command, packed, before, image, changed, keeps_date=True)
 
 
 def _step_result(
@@ -433,7 +433,7 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
     elif image is None:
         _withdraw_deleted(ctx, command, ctx.row(tombstone_key(number)))
     else:
-        images.remove(ctx, image)
+        image_writes.remove(ctx, image)
         if ctx.head.format >= backups.LEVEL:
             servers.follow(ctx, image, None)
         _forget(ctx, command, image, audience(image, ctx.head.level))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import archived, images, locations, numbers, replication
+from raftreg.state import archived, image_writes, images, locations, numbers, replication
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rules import DEFAULTS, LOCATIONS_MAX, canonical
 from raftreg.state.queries import get_zone, is_retired
@@ -119,7 +119,7 @@ def _register(ctx: Context, command: OfferCopy, offered: Image) -> int:
     if is_deleted:
         image["protected"] = False
     is_free = numbers.was_lost(ctx, command["number"], command["home"])
-    images.save_new(ctx, command, image, command["number"] if is_free else None, like=offered)
+    image_writes.save_new(ctx, command, image, command["number"] if is_free else None, like=offered)
     if is_deleted:
         actor = command.get("actor")
         number = image["number"]
@@ -152,7 +152,7 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
     image.pop("without_data", None)
     if image != before or like != before:
         packed = ctx.get(image_key(before["number"])) or b""
-        images.save_changed(ctx, command, packed, before, image, changed, keeps_date=True, like=like)
+        image_writes.save_changed(ctx, command, packed, before, image, changed, keeps_date=True, like=like)
 
 
 def _retain(ctx: Context, zone: str, copy: Image, tombstone: Tombstone | None) -> None:

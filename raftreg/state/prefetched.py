@@ -7,7 +7,7 @@ and conflicts with no update. An update or an offer that names its key makes it 
 from __future__ import annotations
 
 from raftreg.service import public_images
-from raftreg.state import images, locations
+from raftreg.state import image_lookup, image_writes, locations
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rules import LOCATIONS_MAX
 from raftreg.state.schema import Image, Location, NewLocation, Reported, SetPrefetched
@@ -19,7 +19,7 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
     zone = command["zone"]
     given = command["location"]
     require_zone(ctx, zone)
-    packed, before = images.find_image(ctx, {"uuid": command["uuid"]}, None)
+    packed, before = image_lookup.find_image(ctx, {"uuid": command["uuid"]}, None)
     old = next((copy for copy in before["locations"] if copy["zone"] == zone and "prefetched" in copy), None)
     new = None if given is None else _checked_location(ctx, before, zone, given)
     if new == old or (old is None and not _can_add_location(before, zone)):
@@ -34,7 +34,7 @@ def set_prefetched(ctx: Context, command: SetPrefetched) -> Reported:
         image.setdefault("lost_with", zone)
     elif new is not None and new["status"] == "active":
         image.pop("lost_with", None)
-    images.save_changed(ctx, command, packed, before, image, ["locations"], keeps_date=True, like=before)
+    image_writes.save_changed(ctx, command, packed, before, image, ["locations"], keeps_date=True, like=before)
     return {"changed": True, "revision": ctx.head.revision}
 
 

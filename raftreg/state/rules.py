@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
-from raftreg.state.images import save_changed
+from raftreg.state.image_writes import save_changed
 from raftreg.state.queries import get_zone
 from raftreg.state.replication import PASS, RULES, begin_pass, plan, rules_of
 from raftreg.state.retirement import part_of_images

@@ -31,7 +31,7 @@ from raftreg.state.commands import (
     validate,
 )
 from raftreg.state.context import Context, Refused, command_failed, outcome
-from raftreg.state.images import create_image, delete_image, update_image, with_current_images, without_images
+from raftreg.state.images import create_image, delete_image, update_image
 from raftreg.state.numbers import check_floor, live_session, raise_floor, seal_all, transfer_blocks
 from raftreg.state.schema import (
     Actor,
@@ -48,6 +48,7 @@ from raftreg.state.schema import (
     SessionOperation,
     SessionResult,
 )
+from raftreg.state.stored_results import with_current_images, without_images
 from raftreg.state.tables import hash16, pack, result_key, unpack
 from raftreg.state.zones import ensure_gateway, refuse_retired, save_gateway
 

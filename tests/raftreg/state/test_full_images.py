@@ -66,7 +66,7 @@ def test_a_full_image_is_deactivated_hidden_unprotected_and_deleted(life: Life, 
 def test_a_gateway_sees_a_conflict_that_was_merged_with_its_own_later_change(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.images.ATTRIBUTE_VERSIONS_MAX", 2)
+    monkeypatch.setattr("raftreg.state.image_writes.ATTRIBUTE_VERSIONS_MAX", 2)
     life.do(create("a"), *(update(1, set=change) for change in ({"name": "b"}, {"min_ram": 1}, {"min_disk": 1})))
     image = life.image(1)
     assert image["attribute_versions"] == {"*": 3, "min_disk": 4}

@@ -350,7 +350,7 @@ def test_projects_are_paged(life: Life) -> None:
 def test_the_number_of_attribute_versions_is_limited_and_merging_hides_no_conflict(
     life: Life, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftreg.state.images.ATTRIBUTE_VERSIONS_MAX", 8)
+    monkeypatch.setattr("raftreg.state.image_writes.ATTRIBUTE_VERSIONS_MAX", 8)
     life.do(create("a"))
     for n in range(20):
         life.do(update(1, set={f"properties.p{n}": "x"}), update(1, unset=[f"properties.p{n}"]))

@@ -174,4 +174,4 @@ def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
             difference -= int.from_bytes(entry[16:23], "big")
     assert (difference, uuids) == (0, sum(counts.values())), "archived UUIDs and numbers do not match"
     assert (total.added - total.removed, total.images) == (len(listed), uuids), "the totals of the archive are wrong"
-    assert all(file.images == counts[file.serial] for file in listed), "an archive file counts other images"
+    assert all(file.images == counts[file.serial] for file in listed), "an archive file's image count is wrong"

@@ -134,7 +134,7 @@ def list_images(
     the tombstone of an archived one. Raises BadRequest.
     """
     if sort not in SORT_KEYS:
-        raise errors.BadRequest(f"images are not sorted by {sort[:40]!r}; use one of {', '.join(SORT_KEYS)}")
+        raise errors.BadRequest(f"images cannot be sorted by {sort[:40]!r}; use one of {', '.join(SORT_KEYS)}")
     wanted = _parse_filters(view, filters)
     after = _marker_row(view, marker) if isinstance(marker, int) else marker
     if limit <= 0:
@@ -152,7 +152,7 @@ def _marker_row(view: View, marker: int) -> Image | Tombstone:
         return image
     value = view.get(tombstone_key(marker))
     if value is None:
-        raise errors.BadRequest(f"marker {marker} is no image number; use the number of the last image of a page")
+        raise errors.BadRequest(f"marker {marker} is not a known image; use the number of the last image of a page")
     row: Image | Tombstone = unpack(value)
     return row
 
@@ -356,7 +356,7 @@ def _lies_between(value: int | None, least: int | None, most: int | None) -> boo
 
 def _membership(member: str | None, status: str) -> str:
     if member is None:
-        raise errors.BadRequest("member_status says something of a project's membership only: name the `member` too")
+        raise errors.BadRequest("the filter member_status applies to one project: name the `member` too")
     if status not in MEMBER_STATUSES:
         raise errors.BadRequest(f"member_status must be one of {', '.join(MEMBER_STATUSES)}, not {status[:40]!r}")
     return member_scope(member, status)

@@ -386,7 +386,7 @@ def decode_head(row: bytes) -> Head:
     if level > FEATURE_LEVEL:
         raise UnknownLevel(
             f"the state has feature level {level}, this release reads up to {FEATURE_LEVEL}: start a release that "
-            f"supports feature level {level}; only a backup from before the level was raised leads back"
+            f"supports feature level {level}; a downgrade needs a backup from before the level was raised"
         )
     if level < FEATURE_LEVEL_MIN:
         raise UnknownLevel(

@@ -118,7 +118,9 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
     images: list[Image] = [image for _, image in rows(view, IMAGES)]
     tombstones: list[Tombstone] = [tombstone for _, tombstone in rows(view, TOMBSTONES)]
     for prefix, table in ((IMAGES, images), (TOMBSTONES, tombstones)):
-        assert [key for key, _ in rows(view, prefix)] == [u64(row["number"]) for row in table], f"{prefix!r}: keys"
+        assert [key for key, _ in rows(view, prefix)] == [u64(row["number"]) for row in table], (
+            f"table {prefix!r} has rows under wrong keys"
+        )
     numbers = {row["number"] for row in (*images, *tombstones)}
     assert len(numbers) == len(images) + len(tombstones), "a number is both an image's and a tombstone's"
     uuids = {uuid_key(row["uuid"]): u64(row["number"]) for row in (*images, *tombstones)}
@@ -126,8 +128,10 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
     _check_indexes(view, images, data_keys)
     for image in images:
         versions = image["attribute_versions"].values()
-        assert all(1 < version <= image["version"] for version in versions), f"attribute versions of {image['number']}"
-        assert image.get("epoch_version", 0) < image["version"], f"epoch version of {image['number']}"
+        assert all(1 < version <= image["version"] for version in versions), (
+            f"attribute versions of {image['number']} are out of range"
+        )
+        assert image.get("epoch_version", 0) < image["version"], f"epoch version of {image['number']} is too high"
         zones = [location["zone"] for location in image["locations"] if "prefetched" in location]
         assert len(set(zones)) == len(zones), f"image {image['number']} has two prefetched copies in one zone"
     return images, tombstones
@@ -171,7 +175,9 @@ def _check_imports(view: View, images: list[Image], tombstones: list[Tombstone])
     unfinished = {IMPORTS + key: number for key, number in rows(view, IMPORTS)}
     for row in (*images, *tombstones):
         for zone in row.get("imported", ()):
-            assert unfinished.pop(import_key(zone, row["uuid"]), None) == row["number"], f"import of {row['number']}"
+            assert unfinished.pop(import_key(zone, row["uuid"]), None) == row["number"], (
+                f"the unfinished import of {row['number']} is not indexed"
+            )
     assert set(unfinished.values()) <= {row["number"] for row in tombstones}, "an unfinished import has no image"
 
 
@@ -185,7 +191,9 @@ def _check_projects(view: View, images: list[Image]) -> None:
             sums[1] += held * (image["size"] or 0)
     kept = {}
     for _, project in rows(view, PROJECTS):
-        assert view.get(project_key(project["project"])) is not None, f"project {project['project']}: its key"
+        assert view.get(project_key(project["project"])) is not None, (
+            f"project {project['project']} is stored under a wrong key"
+        )
         used = [project["images"], project["bytes"]]
         if used != [0, 0]:
             kept[project["project"]] = used
@@ -201,7 +209,9 @@ def _check_changes(view: View, head: Head) -> None:
     assert revisions == list(range(head.floor, head.revision + 1)), (
         "the changes are not those from the floor to the revision"
     )
-    assert [key for key, _ in rows(view, CHANGES)] == [u64(revision) for revision in revisions], "keys of changes"
+    assert [key for key, _ in rows(view, CHANGES)] == [u64(revision) for revision in revisions], (
+        "changes are stored under wrong keys"
+    )
 
 
 def _check_histories(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
@@ -219,7 +229,9 @@ def _check_histories(view: View, head: Head, images: list[Image], tombstones: li
     assert head.level >= history.LEVEL or not histories, "there are histories before their feature level"
     for number, acts in histories:
         revisions = [history.Stored._make(act).revision for act in acts]
-        assert 0 < len(acts) <= history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), f"size of history {number}"
+        assert 0 < len(acts) <= history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), (
+            f"the history of image {number} is empty or too long"
+        )
         assert revisions == sorted(revisions), f"the history of image {number} is not in order"
         assert revisions[-1] < head.floor, f"the history of image {number} overlaps the changefeed"
 
@@ -238,7 +250,9 @@ def _check_zones(view: View) -> None:
     zones = {key.decode(): zone for key, zone in rows(view, ZONES)}
     gateways = {key.decode(): gateway for key, gateway in rows(view, GATEWAYS)}
     listed = {(name, zone["zone"]) for zone in zones.values() for name in zone["gateways"]}
-    assert listed == {(name, gateway["zone"]) for name, gateway in gateways.items()}, "gateways and their zones"
+    assert listed == {(name, gateway["zone"]) for name, gateway in gateways.items()}, (
+        "gateways and their zones do not match"
+    )
     for zone in zones.values():
         assert view.get(zone_key(zone["zone"])) is not None, f"zone {zone['zone']} is stored under a wrong key"
         assert zone["version"] >= 1, f"zone {zone['zone']} has no version"
@@ -251,7 +265,9 @@ def _check_retirements(view: View, images: list[Image]) -> None:
         zone = zones[name]
         assert not zone["live"], f"retired zone {name} is live"
         assert retirement["new_home"] in zones.keys() - {name}, f"retired zone {name} has no new home"
-        assert not any(row["endpoint"] for row in (zone, *zone["gateways"].values())), f"endpoints of retired {name}"
+        assert not any(row["endpoint"] for row in (zone, *zone["gateways"].values())), (
+            f"retired zone {name} has endpoints"
+        )
     for _, session in rows(view, SESSIONS):
         assert session["fenced"] or session["zone"] not in retired, f"a session of retired {session['zone']} is live"
     losers = zones if read_head(view).level >= public_images.LEVEL else retired  # any may drop a prefetched copy
@@ -260,7 +276,9 @@ def _check_retirements(view: View, images: list[Image]) -> None:
             first = retired[name]["next_number"]
             is_to_come = first is not None and image["number"] >= first
             assert is_to_come, f"image {image['number']} names retired zone {name}"
-        assert image.get("lost_with") in (None, *losers), f"image {image['number']} is lost with a zone that goes on"
+        assert image.get("lost_with") in (None, *losers), (
+            f"image {image['number']} is lost with a zone that is not retired"
+        )
 
 
 def _check_epochs(view: View, head: Head) -> None:
@@ -284,7 +302,9 @@ def _check_sessions(view: View) -> None:
     known = sorted(name for gateway in gateways for name in gateway["sessions"])
     assert known == sorted(sessions), "the sessions do not match those of the gateways"
     for gateway in gateways:
-        assert len(gateway["sessions"]) <= SESSIONS_PER_GATEWAY_MAX, f"sessions of {gateway['gateway']}"
+        assert len(gateway["sessions"]) <= SESSIONS_PER_GATEWAY_MAX, (
+            f"gateway {gateway['gateway']} has too many sessions"
+        )
         live = [name for name in gateway["sessions"] if sessions[name]["fenced"] is None]
         assert live in ([], [gateway["session"]]), f"gateway {gateway['gateway']} has several live sessions: {live}"
     live_blocks = set()
@@ -316,7 +336,9 @@ def _check_session(view: View, session: Session) -> set[int]:
 def _check_metadefs(view: View, head: Head) -> None:
     metadefs = [metadef for _, metadef in rows(view, METADEFS)]
     assert len(metadefs) <= METADEFS_MAX, "there are too many namespaces of metadata definitions"
-    assert _keys(view, METADEFS) == {metadef_key(row["namespace"]) for row in metadefs}, "keys of metadata definitions"
+    assert _keys(view, METADEFS) == {metadef_key(row["namespace"]) for row in metadefs}, (
+        "metadata definitions are stored under wrong keys"
+    )
     for row in metadefs:
         assert row["revision"] <= head.revision, f"namespace {row['namespace']} has a revision above the current one"
 

@@ -527,7 +527,9 @@ def check_rows(view: View) -> None:
     for key, _ in view.scan(ROWS, prefix_end(ROWS)):
         row = rows.read(view, key.removeprefix(ROWS))
         images = list(row.images(view))
-        assert {rows.key_of(server_of(image) or ("", None)) for image in images} <= {row.key}, "foreign backups"
+        assert {rows.key_of(server_of(image) or ("", None)) for image in images} <= {row.key}, (
+            "a server lists another server's backups"
+        )
         assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
         verdict = verdicts.judge(view, queries.level(view), row)
         assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"

@@ -113,7 +113,7 @@ def notes(view: View, verdict: Verdict) -> Iterator[str]:
     if root["owner"] != verdict.server[1]:
         yield f"its copy belongs to project {root['owner']}, whose administrator has made it"
     if root["status"] == "deactivated":
-        yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
+        yield "an administrator must reactivate its copy, which needs its zone to be reachable or retired"
     base = root["properties"].get("base_image_ref", "")
     if _is_uuid(base):
         image = get_image(view, {"uuid": base})

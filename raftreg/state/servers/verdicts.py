@@ -154,7 +154,7 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
     else:
         server = recovery_points.server_of(newest)
         zone = zone_of(newest)
-    assert server is not None, "the newest image is no backup"
+    assert server is not None, "the server's newest image is not a backup"
     images: dict[str, Image] = {}
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
     point = [images[backup.id] for backup in chosen.backups] if chosen else []

@@ -240,7 +240,7 @@ def test_a_limit_of_zero_is_an_empty_page(populated: Populated) -> None:
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        ({"sort": "min_disk"}, r"not sorted by 'min_disk'; use one of created_at, name, .*number"),
+        ({"sort": "min_disk"}, r"cannot be sorted by 'min_disk'; use one of created_at, name, .*number"),
         ({"virtual_size": 7}, "cannot be filtered by 'virtual_size'; use one of name"),
         ({"member_status": "accepted"}, "name the `member` too"),
         ({"member": "m1", "member_status": "gone"}, "pending, accepted, rejected"),

@@ -1,8 +1,9 @@
-"""Adoption: gives data that release 32406e3 stored their rows in `owners`, which that release did not have.
+"""Adoption: a migration that records in the table `owners` which image owns the data stored by release 32406e3.
 
-A group copies only data that have such a row. One pass over the tables that name data adds the missing rows, in steps.
-Each step commits with the position of the next, so the pass goes on after a crash or at another leader. No existing row
-is changed: data without one already count as those of the image that names them (`owners.owns`).
+That release had no such table, and a group copies only data that have an owner row. One pass over the tables that refer
+to data adds the missing rows, in steps. Each step commits with the position of the next, so the pass resumes after a
+crash or a change of leader. The pass changes no existing row: data without a row already count as owned by the image
+that refers to them (`owners.owns`).
 """
 
 import asyncio
@@ -16,30 +17,30 @@ from zonegw.database.store import Store, Txn, unpack, uuid_text
 from zonegw.records import KEY_MAX_BYTES, OwnerRow
 
 UNDELETED = "undeleted"
-"""A table that 32406e3 creates at each start: by data key, the image that an undelete has given the data to."""
+"""The table in which release 32406e3 maps data keys to undeleted images. That release creates it at each start."""
 
-# One byte for the place in _TABLES, then the next key of that table.
+# The row with the progress of the pass: one byte for the index in _TABLES, then the next key of that table.
 _POSITION = b"owners.adopted"
-# The first image that names data gets them. So the catalogue is read twice, at first for this zone's own images only.
+# The first image that refers to data owns them. So the catalogue is read twice, first for this zone's own images only.
 _TABLES = ("catalogue", "overlay", "graves", "unseen", "catalogue", "parked", "deposits")
 _END = bytes((len(_TABLES),))
-# Takes some milliseconds.
+# Rows per step; a step takes some milliseconds.
 STEP_ROWS = 256
 
 
 def is_complete(txn: Txn) -> bool:
-    """Whether `owners` has a row for all data of this zone's images."""
+    """Return whether the migration has finished, so that `owners` has a row for all image data in this zone."""
     return txn.get("meta", _POSITION) == _END
 
 
 async def completed(store: Store) -> None:
-    """Wait until the last step is committed."""
+    """Wait until the last step of the migration is committed."""
     while not is_complete(store.committed()):  # noqa: ASYNC110 - another gateway may take the steps
         await asyncio.sleep(0.1)
 
 
 async def run(store: Store, catalogue: Catalogue, zone: str) -> None:
-    """The background task that takes the remaining steps. It never returns."""
+    """Run the remaining steps of the migration as a background task, then idle until cancelled."""
     while not is_complete(store.read()):
         with store.transaction() as txn:
             step(txn, catalogue, zone)
@@ -48,7 +49,7 @@ async def run(store: Store, catalogue: Catalogue, zone: str) -> None:
 
 
 def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:
-    """Adopt the data that the next STEP_ROWS rows name."""
+    """Add the missing owner rows for the data that the next STEP_ROWS rows refer to, and save the progress."""
     if is_complete(txn):
         return
     position = txn.get("meta", _POSITION) or b"\x00"
@@ -90,9 +91,10 @@ def _adopt(txn: Txn, zone: str, uuid: str, locations: Iterable[Mapping[str, Any]
 
 
 def begin_again(txn: Txn) -> None:
-    """The database has the table UNDELETED, so 32406e3 may have written to it since the last pass.
+    """Restart the migration, because release 32406e3 may have written to the database since the last pass.
 
-    Rows of that table stay while their images exist, because that release needs them after a downgrade.
+    Call this if the table UNDELETED exists. The owners recorded there are copied to `owners`. Its rows stay while their
+    images exist, because that release needs them after a downgrade.
     """
     txn.delete("meta", _POSITION)
     for key, packed in list(txn.scan(UNDELETED)):

@@ -1,7 +1,7 @@
-"""Ballast: a file that keeps room on the disk for the writes which free space.
+"""Ballast: a file that reserves disk space, so that deletes still work on a full disk.
 
-When other programs have filled the disk, even a delete needs a few new pages, and a commit that fails ends the process.
-So the file is given up then, and made again once there is space.
+Even a delete needs a few new pages, and a failed commit ends the process. So the file is deleted when other programs
+have filled the disk, and is created again once there is free space.
 """
 
 import os
@@ -9,13 +9,13 @@ from pathlib import Path
 
 
 def free_bytes(path: Path) -> int:
-    """Bytes that an unprivileged process can still write to the file system of `path`."""
+    """Return how many bytes an unprivileged process can still write to the file system of `path`."""
     stat = os.statvfs(path)
     return stat.f_bavail * stat.f_frsize
 
 
 class Ballast:
-    """A file of `size_bytes` in `directory`; 0 means none."""
+    """A file in `directory` that reserves `size_bytes` of disk space for emergencies. A size of 0 disables it."""
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / "ballast"
@@ -25,8 +25,10 @@ class Ballast:
         self.adjust()
 
     def adjust(self) -> None:
-        """Give the file up if less space than its size is free, and make it if four times as much is. Call it before
-        each commit."""
+        """Delete the ballast file if free space is below its size, or create it if over four times its size is free.
+
+        Call this before each commit.
+        """
         if not self._size:
             return
         free = free_bytes(self._directory)
@@ -44,7 +46,7 @@ class Ballast:
             else:
                 os.write(handle, bytes(self._size))
             self._held = True
-        except OSError:  # the disk filled up at this moment, or can't do this
+        except OSError:  # the disk has just filled up, or the file system can't preallocate
             self._path.unlink(missing_ok=True)
         finally:
             os.close(handle)

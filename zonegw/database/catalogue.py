@@ -19,18 +19,19 @@ from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, Ov
 POSITION_ROW = b"feed.position"
 _PASS = b"feed.pass"
 _EPOCH_PASS = b"feed.epoch_pass"
-# A write needs the key of its image a dozen times.
+# Size of the cache of `key_of`: a write needs the key of its image a dozen times.
 _KEYS_KEPT_MAX = 4096
 
 
 @lru_cache(_KEYS_KEPT_MAX)
 def key_of(uuid: str) -> bytes:
+    """Return the 16 bytes of a UUID, which are the image's key in the tables. Raises ValueError for an invalid UUID."""
     key = bytes.fromhex(uuid.replace("-", "")) if len(uuid) == 36 else b""
     return key if len(key) == 16 else UUID(uuid).bytes
 
 
 def _succeeds(image: Image, other: Image | ImageChange) -> bool:
-    """Whether the image got its UUID after the import of the other one was undone."""
+    """Return whether `image` is a later, different image that reuses the UUID of `other`, whose import was undone."""
     return image["number"] != other["number"] and image["revision"] > other["revision"]
 
 
@@ -39,7 +40,7 @@ def _is_as_new(image: Image, known: Image) -> bool:
 
 
 class Catalogue:
-    """Reads and changes, each inside the caller's transaction."""
+    """The zone's copy of the registry's images, with its pending writes. Methods run in the caller's transaction."""
 
     def __init__(
         self,
@@ -48,8 +49,11 @@ class Catalogue:
         shows: Callable[[Access], bool] = lambda image: True,
         now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
-        """`shows` returns whether an image belongs to the configured tenants. Other images are in the catalogue only
-        while this zone's own writes to them are pending. Only changes need the `zone`, for the indexes."""
+        """Create a catalogue of the images for which `shows` returns True, that is, those of the configured tenants.
+
+        Other images are in the catalogue only while this zone's own writes to them are pending. `zone` selects the
+        index entries of an image, so callers that don't change images can omit it.
+        """
         self._zone = zone
         self.shows = shows
         self.now_us = now_us
@@ -57,18 +61,24 @@ class Catalogue:
         self._corrected: Callable[[Txn, str, Image | None, list[int]], None] = lambda *_: None
 
     def on_correction(self, listener: Callable[[Txn, str, Image | None, list[int]], None]) -> None:
-        """It gets the image from before writes were parked, discarded or retried, and the positions of the refused."""
+        """Set the listener to call after writes to an image were parked, discarded or retried.
+
+        It receives the transaction, the UUID, the image as readers saw it before, and the queue positions of the parked
+        or discarded writes.
+        """
         self._corrected = listener
 
     # Reads.
 
     def get(self, txn: Txn, uuid: str) -> Image | None:
-        """The image as readers see it."""
+        """Return the image as readers see it, with this zone's pending writes applied; None if it doesn't exist."""
         key = key_of(uuid)
         return overlay.effective(self._registered(txn, key), txn.row("overlay", key))
 
     def shared(self, txn: Txn, uuid: str) -> Image | None:
-        """As `get`, but the image is decoded only if it has changed. Other readers have it too: don't change it."""
+        """Return the image as `get` does, but from a cache of decoded images. Readers share the result: don't modify
+        it.
+        """
         key = key_of(uuid)
         rows = txn.get("catalogue", key), txn.get("overlay", key)
         if (kept := self._decoded.get(key, rows)) is not None:
@@ -91,7 +101,10 @@ class Catalogue:
         after: bytes | None,
         value: bytes = b"",
     ) -> Iterator[tuple[bytes, str]]:
-        """`listing.walk` without the entries that wait for a `repair`."""
+        """Yield (sort position, UUID) of the images in `scopes`, in the order of `sort`.
+
+        Unlike `listing.walk`, this skips stale index entries that `repair` has yet to remove.
+        """
 
         def fits(entry: tuple[bytes, str]) -> bool:
             if (image := self.shared(txn, entry[1])) is None or listing.place(image, sort) != entry[0]:
@@ -102,36 +115,45 @@ class Catalogue:
         return filter(fits, entries) if repair.is_due(txn) else entries
 
     def walk_numbers(self, txn: Txn, *, reverse: bool, after: bytes | None) -> Iterator[tuple[bytes, str]]:
-        """(place, UUID) of the images that have a number, in the order of numbers, after the place `after`."""
+        """Yield (encoded number, UUID) of the numbered images, ordered by number, starting after the key `after`."""
         start = b"" if after is None or reverse else after + b"\x00"
         end = after if reverse else None
         return ((place, uuid_text(key)) for place, key in txn.scan("numbers", start, end, reverse=reverse))
 
     def is_used(self, txn: Txn, uuid: str) -> bool:
-        """Whether the UUID belongs to an image, or to a deleted one that is still remembered."""
+        """Return whether the UUID belongs to an image, or to a deleted image that is still remembered."""
         key = key_of(uuid)
         return any(txn.get(table, key) is not None for table in ("catalogue", "overlay", "deleted"))
 
     def remember_deleted(self, txn: Txn, uuid: str, rows_max: int) -> None:
-        """Remember the UUID of a deleted image, which the registry takes for no other image. Of more than `rows_max`
-        one is forgotten."""
+        """Remember the UUID of a deleted image, because the registry refuses to reuse it.
+
+        If more than `rows_max` UUIDs are then remembered, another UUID is forgotten.
+        """
         txn.put("deleted", key_of(uuid), b"")
         if txn.count("deleted") > rows_max:
-            # Always the lowest key would leave only high ones, and nearly every new one would be the lowest.
+            # Evict the next key. Evicting the lowest would leave only high keys, and then drop nearly every new key at
+            # once.
             other = next(txn.scan("deleted", key_of(uuid) + b"\x00"), None) or next(txn.scan("deleted"))
             txn.delete("deleted", other[0])
 
     def forget_deleted(self, txn: Txn, uuid: str) -> None:
-        """The UUID is free again, since its import was undone."""
+        """Make a deleted image's UUID available again, because the image's import was undone."""
         txn.delete("deleted", key_of(uuid))
 
     def has_successor(self, txn: Txn, change: ImageChange) -> bool:
-        """Whether a bootstrap has brought a later image with the UUID of the changed one."""
+        """Return whether the catalogue holds a later, different image with the UUID that `change` refers to.
+
+        A bootstrap can deliver such an image before the changefeed delivers the change.
+        """
         known = self._registered(txn, key_of(change["uuid"]))
         return known is not None and _succeeds(known, change)
 
     def registered(self, txn: Txn, uuid: str) -> Image | None:
-        """The image as the registry has it: the newer of the catalogue's and the one that the last ack returned."""
+        """Return the latest known registry version of the image, without this zone's pending writes.
+
+        This is the newer of the catalogue's version and the version that the last ack returned.
+        """
         key = key_of(uuid)
         row = txn.row("overlay", key)
         if row is None:
@@ -139,7 +161,11 @@ class Catalogue:
         return None if row["deleted"] else overlay.newest(self._registered(txn, key), row["base"])
 
     def acknowledged(self, txn: Txn, uuid: str) -> Image | None:
-        """The registered image with this zone's acked writes. A repeated ack of a deleted image lacks the image."""
+        """Return the registry's version of the image, with this zone's acked writes applied but not its pending writes.
+
+        This differs from `registered` if an ack came without the image, as a repeated ack does once the image is
+        deleted.
+        """
         row = txn.row("overlay", key_of(uuid))
         if row is None or row["deleted"]:
             return self.registered(txn, uuid)
@@ -149,11 +175,11 @@ class Catalogue:
     def base_for(
         self, txn: Txn, uuid: str, base: int, attributes: list[str], *, older_than_revision: int | None = None
     ) -> int:
-        """The base version to send with an update of `attributes` that was made on version `base`.
+        """Return the base version to send to the registry with an update of `attributes` made on version `base`.
 
-        If `base` was read in an earlier epoch, `older_than_revision` is the revision with which the present one began.
-        `base` then counts as at most the version that the image had at that moment, since the registry has lost the
-        later ones.
+        If `base` was read in an earlier epoch, pass the revision at which the current epoch began as
+        `older_than_revision`. `base` is then capped at the image's version at that revision, since the registry has
+        lost the later versions.
         """
         registered = self.registered(txn, uuid)
         row = txn.row("overlay", key_of(uuid)) or overlay.empty()
@@ -167,15 +193,17 @@ class Catalogue:
         return overlay.base_version(registered, own, base, attributes, overlay.own_run(row))
 
     def is_settled(self, txn: Txn, uuid: str) -> bool:
-        """Whether the registry has decided on all of this zone's pending writes to the image, and the feed has reached
-        the results."""
+        """Return whether this zone has no pending write to the image, and the changefeed has reached all its acks.
+
+        A deleted image always counts as settled.
+        """
         row = txn.row("overlay", key_of(uuid))
         if row is None or row["deleted"]:
             return True
         return not overlay.is_pending(row) and row["acked"] <= (self.position(txn) or (0, 0))[1]
 
     def number_create(self, txn: Txn, uuid: str, number: int) -> None:
-        """The image, whose create is pending, has this number from now on."""
+        """Assign an image number to an image whose create is still pending."""
         key = key_of(uuid)
         known, row, before = self._rows(txn, key)
         if (create := overlay.pending_create(row)) is None:
@@ -188,23 +216,25 @@ class Catalogue:
             self._save(txn, key, row, before)
 
     def has_namesake(self, txn: Txn, uuid: str) -> bool:
-        """Whether the registry has another image than the one that this zone has created with the UUID."""
+        """Return whether this zone's pending or parked create collides with a different registered image of that
+        UUID.
+        """
         create = self.pending_create(txn, uuid)
         registered = self.registered(txn, uuid)
         return create is not None and registered is not None and not overlay.same_create(create["image"], registered)
 
     def has_pending(self, txn: Txn, uuid: str) -> bool:
-        """Whether the registry has yet to decide on a write of this zone to the image."""
+        """Return whether this zone has a write to the image that the registry has not yet applied or refused."""
         row = txn.row("overlay", key_of(uuid))
         return row is not None and overlay.is_pending(row)
 
     def pending_create(self, txn: Txn, uuid: str) -> CreatePatch | None:
-        """The patch of the image's create while that is pending or parked."""
+        """Return the overlay patch of the image's create if the create is pending or parked, else None."""
         row = txn.row("overlay", key_of(uuid))
         return None if row is None else overlay.pending_create(row)
 
     def pending_positions(self, txn: Txn, uuid: str, after: int, rows: int) -> list[int]:
-        """Positions after `after` of this zone's writes to the image that are pending or parked: the first `rows`."""
+        """Return the first `rows` queue positions after `after` of the image's writes that are still in the overlay."""
         key = key_of(uuid)
         row = txn.row("overlay", key) or overlay.empty()
         folded = txn.scan("folded", key + u64(after + 1), key + u64(2**64 - 1))
@@ -213,36 +243,38 @@ class Catalogue:
         return sorted(found)[:rows]
 
     def undecided(self, txn: Txn, uuid: str) -> int:
-        """The number of this zone's writes to the image that readers see and the registry has yet to decide on."""
+        """Return how many pending or parked writes of this zone the overlay applies to the image."""
         row = txn.row("overlay", key_of(uuid)) or overlay.empty()
         return sum(folding.updates_in(patch) for patch in row["patches"] if patch["state"] != "acked")
 
     def data_locations(self, txn: Txn, uuid: str) -> list[Location]:
-        """The locations of the data that belong to an image, or that are retained for it."""
+        """Return the image's registered locations, plus those of its data in the trash and of its unregistered
+        copies.
+        """
         registered = self.registered(txn, uuid)
         return [*(registered["locations"] if registered else ()), *self.retained(txn, uuid)]
 
     @staticmethod
     def retained(txn: Txn, uuid: str) -> list[Location]:
-        """The image's data in the trash, and its unregistered copies."""
+        """Return the locations of the image's data in the trash, and of its copies that the registry doesn't list."""
         trashed = txn.row("graves", key_of(uuid))
         unseen = txn.row("unseen", key_of(uuid))
         unregistered = unseen["image"]["locations"] if unseen and "registered" in unseen else ()
         return [*(trashed["locations"] if trashed else ()), *unregistered]
 
     def data_keys(self, txn: Txn, uuid: str) -> set[str]:
-        """The keys of `data_locations`."""
+        """Return the data keys of the image's registered, trashed and unregistered copies."""
         return {location["key"] for location in self.data_locations(txn, uuid)}
 
     def all(self, txn: Txn) -> Iterator[Image]:
-        """Every image that readers see. Don't change images meanwhile."""
+        """Yield every image that readers see, oldest first. Don't change images while iterating."""
         for _, uuid in listing.walk(txn, listing.EVERY, "created_at", reverse=False):
             image = self.get(txn, uuid)
             if image is not None:
                 yield image
 
     def stored_bytes(self, txn: Txn, uuid: str) -> int:
-        """About the size of the image, without decoding it."""
+        """Estimate the encoded size of the image's metadata, without decoding it."""
         key = key_of(uuid)
         return max(len(txn.get("catalogue", key) or b""), len(txn.get("overlay", key) or b""))
 
@@ -252,7 +284,10 @@ class Catalogue:
     # Writes of this zone.
 
     def add_create(self, txn: Txn, patch: CreatePatch) -> Image:
-        """`add_patch` for the pending create of an image whose UUID is not used."""
+        """Add a pending create to the overlay, and return the new image. Its UUID must be unused.
+
+        This is a faster form of `add_patch`.
+        """
         row = overlay.empty()
         image = patch["image"]
         row["patches"].append(patch)
@@ -261,7 +296,7 @@ class Catalogue:
         return image
 
     def add_patch(self, txn: Txn, uuid: str, patch: Patch) -> Image | None:
-        """Add the patch of a new write; returns the image as readers see it now."""
+        """Add the patch of a new write to the overlay, and return the image as readers now see it."""
         key = key_of(uuid)
         _, row, before = self._rows(txn, key)
         row["patches"].append(patch)
@@ -269,7 +304,7 @@ class Catalogue:
         return self._save(txn, key, row, before)
 
     def restore_patch(self, txn: Txn, uuid: str, patch: Patch) -> None:
-        """Add the patch of a write that was applied in an epoch that was lost, and is pending again."""
+        """Put a write's patch back into the overlay, because a restored registry has lost the write."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
         row = txn.row("overlay", key) or overlay.empty()
@@ -280,8 +315,10 @@ class Catalogue:
     def requeue_patches(
         self, txn: Txn, uuid: str, parked: list[int], patches: list[Patch], own_versions: list[int]
     ) -> None:
-        """Replace the patches of the writes at the positions `parked` by those of their retries, which are pending.
-        `own_versions` are those that the writes had made of the image before their answers were lost."""
+        """Replace the patches of the parked writes at the queue positions `parked` by the `patches` of their retries.
+
+        `own_versions` are the image versions that these writes had produced before their responses were lost.
+        """
         key = key_of(uuid)
         before = self.get(txn, uuid)
         row = txn.row("overlay", key) or overlay.empty()
@@ -294,7 +331,7 @@ class Catalogue:
         self._corrected(txn, uuid, before, [])
 
     def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
-        """Remove the patches of writes that are neither pending nor parked any more. The positions rise."""
+        """Remove the patches of writes that are no longer pending or parked. `positions` must be in ascending order."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
         if (row := txn.row("overlay", key)) is not None:
@@ -308,7 +345,7 @@ class Catalogue:
             overlay.remove(row, position)
 
     def withdraw(self, txn: Txn, uuid: str) -> None:
-        """Remove an image that the registry never had."""
+        """Remove an image whose create never reached the registry, with all its patches."""
         key = key_of(uuid)
         before = self.get(txn, uuid)
         for position, _ in list(txn.scan("folded", key, key + u64(2**64 - 1))):
@@ -318,7 +355,9 @@ class Catalogue:
 
     @staticmethod
     def _fold(txn: Txn, key: bytes, row: OverlayRow) -> None:
-        """Keep the row small. Positions that no patch names any more get rows of their own."""
+        """Merge patches to keep the overlay row small, and record the merged writes' positions in the table
+        `folded`.
+        """
         for position in folding.fold(row["patches"]):
             txn.put("folded", key + u64(position), b"")
 
@@ -330,8 +369,10 @@ class Catalogue:
     def acknowledge(
         self, txn: Txn, uuid: str, position: int, revision: int, version: int | None = None, image: Image | None = None
     ) -> None:
-        """The registry applied the pending write at `position` as `revision`, and returned the image's new version and
-        the image, unless the write was a delete."""
+        """Record in the overlay that the registry applied the pending write at `position` as `revision`.
+
+        `version` and `image` are the image's new version and record, if the response has them.
+        """
         key = key_of(uuid)
         _, row, before = self._rows(txn, key)
         self._settle(txn, key, row, position)
@@ -343,12 +384,17 @@ class Catalogue:
         self._save(txn, key, row, before)
 
     def delete_was_done(self, txn: Txn, uuid: str, position: int, revision: int | None) -> None:
-        """The image was already deleted, as `revision` if that is known, when the registry got the delete at
-        `position`. Readers don't see it again before the feed brings that delete."""
+        """Acknowledge the pending delete at `position`, whose image the registry had already deleted.
+
+        `revision` is that of the earlier delete, if known. The image stays hidden until the changefeed delivers that
+        delete.
+        """
         self.acknowledge(txn, uuid, position, revision or overlay.UNTIL_THE_FEED_HAS_IT)
 
     def park(self, txn: Txn, uuid: str, position: int) -> None:
-        """The write at `position` was parked."""
+        """Update the image's overlay after the write at `position` was parked, and notify the `on_correction`
+        listener.
+        """
         key = key_of(uuid)
         before = self.get(txn, uuid)
         row = txn.row("overlay", key)
@@ -362,8 +408,11 @@ class Catalogue:
     # Changes of the registry.
 
     def apply_change(self, txn: Txn, change: ImageChange, acked: int | None = None) -> Image | None:
-        """Apply a change of the feed, unless a newer version is here; returns the image if the change deleted it.
-        `acked` is the position of the pending write that has made the change, and is acknowledged with it."""
+        """Apply a change from the changefeed to the catalogue. Return the former image if the change deleted it.
+
+        An update doesn't replace a newer version. If a pending write of this zone made the change, pass its queue
+        position as `acked` to acknowledge it too.
+        """
         key = key_of(change["uuid"])
         known, row, before = self._rows(txn, key)
         if change.get("deleted"):
@@ -384,29 +433,31 @@ class Catalogue:
         return known if change.get("deleted") else None
 
     def hide(self, txn: Txn, key: bytes) -> None:
-        """Drop the rows of an image that can't be processed."""
+        """Drop the rows of an image that can't be processed, and schedule a repair of the indexes."""
         if txn.delete("catalogue", key) | txn.delete("overlay", key):
             repair.note_dropped(txn, key)
 
     def intact_copy(self, txn: Txn, key: bytes) -> Image | None:
-        """The image as the feed brought it; None also if its row is damaged."""
+        """Return the image as the catalogue table stores it, without the overlay; None if its row is missing or
+        corrupt.
+        """
         try:
             return self._registered(txn, key)
         except DamagedRow:
             return None
 
     def drop_damaged(self, txn: Txn, table: str, key: bytes) -> None:
-        """Drop the registry's version of an image, and its row of `table`."""
+        """Delete an image's corrupt row in `table` and its catalogue row, and schedule a repair of the indexes."""
         txn.delete("catalogue", key)
         txn.delete(table, key)
         repair.note_dropped(txn, key)
         listing.reindex(txn, None, self.get(txn, uuid_text(key)), self._zone)
 
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
-        """The image is outside the tenant set since `revision`: drop it, and return it as it was last known.
+        """Drop an image that left the configured tenants at `revision`, and return a list with its last known version.
 
-        It is not deleted, so its data stay. An image with pending writes of this zone stays until the registry has
-        decided on them (`drop_outside`); the result is then empty.
+        The image is not deleted, so its data stay. An image with pending writes of this zone stays until the registry
+        has decided on them (`drop_outside`); the list is then empty.
         """
         key = key_of(uuid)
         before = self.get(txn, uuid)
@@ -422,8 +473,12 @@ class Catalogue:
         return [last] if last is not None and not stays else []
 
     def drop_outside(self, txn: Txn, revision: int, rows_max: int) -> list[Image]:
-        """Drop images outside the tenant set that were kept for pending writes, once the registry has decided on these
-        and the feed has reached `revision`. Looks at up to `rows_max` images; returns those that it dropped."""
+        """Drop and return the images outside the configured tenants that pending writes no longer hold in the
+        catalogue.
+
+        An image is dropped once it has no pending write and the changefeed, which is at `revision`, has reached its
+        acks. One call checks up to `rows_max` images.
+        """
         left: list[Image] = []
         for key, _ in list(islice(txn.scan("outside"), rows_max)):
             row = txn.row("overlay", key) or overlay.empty()
@@ -436,8 +491,10 @@ class Catalogue:
         return left
 
     def removed_locations(self, txn: Txn, image: Image) -> list[Location]:
-        """Locations that the image has here and no longer has in the registry's version `image`, which is about to be
-        stored."""
+        """Return the locations that the stored version of the image has and its newer version `image` lacks.
+
+        Call this before `image` is stored. The list is empty if the two versions can't be compared.
+        """
         key = key_of(image["uuid"])
         known = self._registered(txn, key)
         if known is None or known["version"] >= image["version"] or self.is_of_another_epoch(txn, key):
@@ -448,7 +505,7 @@ class Catalogue:
         return [location for location in known["locations"] if location["key"] not in kept]
 
     def put_bootstrapped(self, txn: Txn, image: Image) -> None:
-        """Store an image of a bootstrap, unless a newer version is here."""
+        """Store an image read during a bootstrap, unless the catalogue has a newer version."""
         key = key_of(image["uuid"])
         before = self.get(txn, image["uuid"])
         self._put_newer(txn, key, self._registered(txn, key), image)
@@ -456,7 +513,10 @@ class Catalogue:
         self._index(txn, before, listing_after)
 
     def replace(self, txn: Txn, uuid: str, image: Image | None) -> None:
-        """Store this in place of the registry's version. It stays in the pass that has brought it."""
+        """Overwrite the stored registry version of an image, or delete it if `image` is None.
+
+        The row keeps the number of the bootstrap pass that stored it.
+        """
         key = key_of(uuid)
         before = self.get(txn, uuid)
         if image is None:
@@ -466,7 +526,7 @@ class Catalogue:
         self._index(txn, before, self.get(txn, uuid))
 
     def merge_prefetched(self, txn: Txn, uuid: str) -> None:
-        """The zone's prefetched copy of the image has changed."""
+        """Update the image's stored locations after this zone has added or removed its prefetched copy."""
         known, row, before = self._rows(txn, key := key_of(uuid))
         if row["base"] is not None:
             self._save(txn, key, row | {"base": prefetched.merged(txn, row["base"], self._zone)}, before)
@@ -482,12 +542,12 @@ class Catalogue:
     # Feed position and bootstrap.
 
     def position(self, txn: Txn) -> Position | None:
-        """The feed position up to which the catalogue contains every change; None before the first bootstrap."""
+        """Return the feed position up to which the catalogue contains every change; None before the first bootstrap."""
         row = txn.row("meta", POSITION_ROW)
         return None if row is None else (row[0], row[1])
 
     def epoch(self, txn: Txn) -> int:
-        """The epoch of the catalogue; 0 before the first bootstrap."""
+        """Return the registry epoch that the catalogue follows; 0 before the first bootstrap."""
         position = self.position(txn)
         return 0 if position is None else position[0]
 
@@ -499,15 +559,17 @@ class Catalogue:
         txn.put_row("meta", POSITION_ROW, list(position))
 
     def begin_epoch(self, txn: Txn, position: Position) -> None:
-        """Forget the feed position if it is of another epoch than `position`, with which it can't be compared."""
+        """Clear the stored feed position if `position` is in another epoch, because the two can't be compared."""
         now = self.position(txn)
         if now is not None and now[0] != position[0]:
             txn.delete("meta", POSITION_ROW)
 
     def forget_epoch(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
-        """Prepare for a bootstrap of another epoch, whose versions can't be compared with those here: its images
-        replace the present ones, and acks of the earlier epoch are removed from the next `rows` of the overlay. Returns
-        where to continue."""
+        """Remove the old epoch's acks from the next `rows` overlay rows, to prepare the bootstrap of a new epoch.
+
+        Versions of different epochs can't be compared, so this also lets the bootstrap's images replace the stored
+        images whatever their versions. Returns the key at which to continue, or None at the end.
+        """
         txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
         found = list(islice(txn.scan("overlay", after), rows))
         for key, data in found:
@@ -518,22 +580,28 @@ class Catalogue:
         return found[-1][0] + b"\x00" if len(found) == rows else None
 
     def is_of_another_epoch(self, txn: Txn, key: bytes) -> bool:
-        """During a bootstrap: whether versions of the image here can't be compared with those of the registry."""
+        """Return whether the stored image may stem from another epoch than the running bootstrap.
+
+        Its version then can't be compared with the registry's versions.
+        """
         row = txn.row("catalogue", key)
         return row is not None and row[0] != self._pass(txn) == txn.row("meta", _EPOCH_PASS)
 
     def begin_bootstrap(self, txn: Txn) -> None:
-        """Begin a pass. Images that it does not bring again are `unseen`."""
+        """Start a new bootstrap pass. `unseen` later finds the images that this pass did not store again."""
         txn.put_row("meta", _PASS, self._pass(txn) + 1)
         if self.position(txn) is None:  # what an unfinished pass has left may be of any epoch
             txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
 
     def present_pass(self, txn: Txn) -> int:
-        """The number of the last pass that has begun. A row of the catalogue is [pass, image]."""
+        """Return the number of the latest bootstrap pass. Each catalogue row is stored as [pass number, image]."""
         return self._pass(txn)
 
     def unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
-        """Keys among the next `rows` that the present pass has not brought, and where to continue."""
+        """Find the images among the next `rows` that the current bootstrap pass has not stored.
+
+        Returns their keys, and the key at which to continue or None at the end.
+        """
         present = self._pass(txn)
         doomed: list[bytes] = []
         last: bytes | None = None
@@ -546,8 +614,10 @@ class Catalogue:
         return doomed, None
 
     def forget(self, txn: Txn, key: bytes) -> list[Image]:
-        """Drop an image that the bootstrap did not bring, and return it as it was last known. Its data stay, since a
-        missing image need not be a deleted one. The result is empty if a delete of this zone was acked."""
+        """Drop an image that a resync did not find in the registry, and return a list with its last known version.
+
+        Its data stay, since a missing image need not be deleted. The list is empty if a delete by this zone was acked.
+        """
         uuid = uuid_text(key)
         before = self.get(txn, uuid)
         known = self.registered(txn, uuid)
@@ -559,16 +629,20 @@ class Catalogue:
         return [] if known is None else [known]
 
     def acked_only(self, txn: Txn, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
-        """Images among the next `rows` of the overlay that are known from acks and missing in the catalogue, and where
-        to continue."""
+        """Find the images among the next `rows` overlay rows that are known from acks but have no catalogue row.
+
+        Returns the images, and the key at which to continue or None at the end.
+        """
         found = list(islice(txn.scan("overlay", after), rows))
         bases = [(key, txn.decode("overlay", key, data)["base"]) for key, data in found]
         images = [base for key, base in bases if base is not None and txn.get("catalogue", key) is None]
         return images, found[-1][0] + b"\x00" if len(found) == rows else None
 
     def settle_overlay(self, txn: Txn, revision: int, after: bytes, rows: int) -> bytes | None:
-        """After a bootstrap: remove what the catalogue contains at `revision` from the next `rows` of the overlay.
-        Returns where to continue."""
+        """Remove the writes that a bootstrap at `revision` already includes from the next `rows` overlay rows.
+
+        Returns the key at which to continue, or None at the end.
+        """
         found = list(islice(txn.scan("overlay", after), rows))
         for key, data in found:
             row = txn.decode("overlay", key, data)
@@ -597,7 +671,7 @@ class Catalogue:
         return None if row is None else row[1]
 
     def _rows(self, txn: Txn, key: bytes) -> tuple[Image | None, OverlayRow, Image | None]:
-        """The catalogue's image, the overlay's row, and the image that readers see."""
+        """Return an image's stored registry version, its overlay row, and the combination of both that readers see."""
         known = self._registered(txn, key)
         row = txn.row("overlay", key)
         return known, row or overlay.empty(), overlay.effective(known, row)
@@ -605,7 +679,10 @@ class Catalogue:
     def _save(
         self, txn: Txn, key: bytes, row: OverlayRow, before: Image | None, *, reached: int | None = None
     ) -> Image | None:
-        """Store the overlay row, or delete it if the catalogue contains all of it; then update the indexes."""
+        """Store an overlay row, update the indexes, and return the image as readers now see it.
+
+        The row is deleted instead if the catalogue already includes all of its writes.
+        """
         position = self.position(txn)
         at = max(reached or 0, position[1] if position else 0)
         if overlay.drop_reached(row, at):
@@ -618,6 +695,7 @@ class Catalogue:
         return after
 
     def _index(self, txn: Txn, before: Image | None, after: Image | None) -> None:
+        """Update the indexes, usage and other derived rows after readers' view of an image changed to `after`."""
         listing.reindex(txn, before, after, self._zone)
         usage.update(txn, before, after)
         if (before and before["visibility"] in former_names.OPEN) or (after and after["visibility"] == "public"):

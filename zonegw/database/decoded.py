@@ -1,7 +1,7 @@
-"""The images that clients have read lately, decoded, with what was made of them.
+"""A cache of recently read images in decoded form, with their serialized forms for responses.
 
-An image is kept with the bytes of its rows, and is used only for a reader that has just found the same bytes. So
-nothing is ever invalidated: it makes no difference who changes a row, or whether the change is committed.
+An image is cached with the bytes of its rows, and is returned only to a reader that has just read the same bytes. So
+the cache needs no invalidation: it doesn't matter who changes a row, or whether the change is committed.
 """
 
 from collections import OrderedDict
@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from zonegw.records import Image
 
-# Of the rows of all images that are kept: some thousand images. Decoded, they take about seven times as much.
+# The total size of the cached images' rows: some thousand images. Decoded, they take about seven times as much.
 ROWS_MAX_BYTES = 2 << 20
 
 Rows = tuple[bytes | None, bytes | None]
@@ -18,7 +18,7 @@ Rows = tuple[bytes | None, bytes | None]
 
 
 class _Kept(dict[str, Any]):
-    """An image with the texts that were made of it. A changed copy, such as `image | {...}`, is a plain dict."""
+    """A cached image with its serialized forms. A modified copy, such as `image | {...}`, is a plain dict."""
 
     __slots__ = ("rows", "texts")
 
@@ -29,7 +29,7 @@ class _Kept(dict[str, Any]):
 
 
 class DecodedImages:
-    """Images by their keys; the oldest are dropped. All readers share them, so none may change one."""
+    """A cache of decoded images by key, which evicts the oldest. Readers share the images and must not modify them."""
 
     def __init__(self, rows_max_bytes: int = ROWS_MAX_BYTES) -> None:
         self._rows_max_bytes = rows_max_bytes
@@ -37,12 +37,12 @@ class DecodedImages:
         self._images: OrderedDict[bytes, _Kept] = OrderedDict()
 
     def get(self, key: bytes, rows: Rows) -> Image | None:
-        """The image that was made of these rows, if it is kept."""
+        """Return the cached image if it was decoded from exactly these rows, else None."""
         kept: Any = self._images.get(key)
         return kept if kept is not None and kept.rows == rows else None
 
     def keep(self, key: bytes, rows: Rows, image: Image) -> Image:
-        """Keep the image that was made of these rows, in place of an earlier version; returns it as it is kept."""
+        """Cache the image that was decoded from `rows`, replacing any earlier version, and return the cached object."""
         if (earlier := self._images.pop(key, None)) is not None:
             self._rows_bytes -= _size(earlier.rows)
         kept = self._images[key] = _Kept(image, rows)
@@ -53,8 +53,10 @@ class DecodedImages:
 
 
 def text_of(image: Image, encode: Callable[[Image, Any], bytes], form: Hashable) -> bytes:
-    """`encode(image, form)`, which must depend on nothing else. For a kept image it is computed once for each `form`,
-    of which there must be few."""
+    """Return `encode(image, form)`, computed only once per `form` if the image comes from the cache.
+
+    `encode` must depend only on its arguments, and `form` must have few distinct values.
+    """
     kept: object = image
     if not isinstance(kept, _Kept):
         return encode(image, form)

@@ -1,12 +1,15 @@
-"""How far the catalogue has followed the registry. The feed consumer writes it; all that remove data read it."""
+"""The freshness of the catalogue. The feed consumer updates it, and tasks check it before they remove data."""
 
 from dataclasses import dataclass
 
 
 @dataclass(slots=True)
 class FeedState:
-    """The catalogue has everything that the registry had at the time `complete_to`. It `is_current` while the
-    changefeed runs and has no backlog."""
+    """The in-memory record of how up to date the catalogue is.
+
+    The catalogue has everything that the registry had at the time `complete_to`. `is_current` is True while the
+    changefeed runs and has no backlog. `began_at` is when the gateway took its current role, such as leader.
+    """
 
     began_at: float = 0.0
     complete_to: float | None = None
@@ -14,5 +17,7 @@ class FeedState:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the catalogue has had everything that the registry had when this role began."""
+        """Whether the catalogue has received everything that the registry had when the gateway took its current
+        role.
+        """
         return self.complete_to is not None and self.complete_to >= self.began_at

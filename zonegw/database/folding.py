@@ -1,8 +1,9 @@
-"""Folding: many updates of one image become one patch, so that the cost of a write does not grow with their number.
+"""Folding: merges many pending updates of an image into one overlay patch, so that writes stay cheap.
 
-A folded patch has the effect of its updates in their order. `writers` says which update wrote each part last: when the
-registry has decided on an update, the parts that it wrote are removed. `fresh_members` were removed and added again. A
-pending member is shown with the time of the last update as `created_at`.
+A folded patch has the effect of its updates in their order. Its `writers` record which update last wrote each
+attribute, location and member: when the registry has decided on an update, the parts that it wrote are removed.
+`fresh_members` were removed and added again. A pending member is shown with the time of the last update as
+`created_at`.
 """
 
 from collections.abc import Iterable
@@ -10,7 +11,7 @@ from typing import TypedDict, TypeGuard
 
 from zonegw.records import MemberChange, Patch, UpdatePatch, Writers
 
-# Patches of one image that are kept apart.
+# The number of patches that an image may have before updates are folded.
 PATCHES_MAX = 16
 
 
@@ -25,13 +26,15 @@ def is_folded(patch: Patch) -> TypeGuard[UpdatePatch]:
 
 
 def updates_in(patch: Patch) -> int:
-    """The number of writes that the patch stands for."""
+    """Return how many writes the patch represents: 1, unless several updates were folded into it."""
     return patch.get("updates", 1)
 
 
 def fold(patches: list[Patch]) -> list[int]:
-    """Fold adjacent updates of one image until PATCHES_MAX patches are left, as far as possible; returns the positions
-    that no patch names any more."""
+    """Merge adjacent updates in `patches`, in place, until at most PATCHES_MAX are left or no more can be merged.
+
+    Returns the queue positions of the writes that thereby lost their own patch.
+    """
     folded: list[int] = []
     while len(patches) > PATCHES_MAX and (found := _last_foldable(patches)) is not None:
         at, older, newer = found
@@ -50,7 +53,7 @@ def _last_foldable(patches: list[Patch]) -> tuple[int, UpdatePatch, UpdatePatch]
 
 
 def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
-    """Both as one patch."""
+    """Return one patch that has the effect of `older` followed by `newer`."""
     locations = {*newer["remove_locations"], *(location["key"] for location in newer["add_locations"])}
     kept = [location for location in older["add_locations"] if location["key"] not in locations]
     members = _members(older, newer)
@@ -97,7 +100,7 @@ def _members(older: UpdatePatch, newer: UpdatePatch) -> _Members:
 
 
 def _writers(patch: UpdatePatch) -> Writers:
-    """For each part that the patch changes, the position of the update that wrote it last."""
+    """Map each attribute, location and member that the patch changes to the queue position of its last update."""
     if is_folded(patch):
         return patch["writers"]
     locations = [*patch["remove_locations"], *(location["key"] for location in patch["add_locations"])]
@@ -110,7 +113,7 @@ def _writers(patch: UpdatePatch) -> Writers:
 
 
 def remove_oldest(patch: UpdatePatch, position: int) -> None:
-    """Remove the update at `position`, the oldest one that is left in the folded patch."""
+    """Remove the effects of the update at `position` from a folded patch, of which it must be the oldest update."""
     writers = patch["writers"]
     patch["updates"] = updates_in(patch) - 1
     attributes = _take(writers["attributes"], position)

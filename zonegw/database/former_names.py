@@ -1,7 +1,7 @@
-"""Former names: which public images have lately lost their name, or share it with a newer image of their owner.
+"""Records which public images recently lost their name, or now share it with a newer image of the same owner.
 
-A row is written in the transaction of that change, so no reader sees a name move without it.
-`zonegw.blobs.predecessors` reads the rows, and `zonegw.copies.rollouts` ends them.
+A row is written in the transaction of that change, so no reader sees a name move without the row.
+`zonegw.blobs.predecessors` reads the rows, and `zonegw.copies.rollouts` removes them.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,20 +18,23 @@ _ROWS = b"former_name."
 _SUPERSEDED = b"superseded."
 OPEN = ("public", "community")
 """The visibilities with which every project can download an image."""
-# Lists read all rows. More exist only for a moment, as after a mass delete.
+# The most rows that a query returns; image lists read them all. More exist only briefly, as after a mass delete.
 _ROWS_MAX = 1024
 _NAMESAKES_MAX = 32
-# Years of dated builds, also of variants such as "Debian 12 minimal".
+# Enough for years of dated builds, including variants such as "Debian 12 minimal".
 _SUFFIXED_MAX = 256
 
 Find = Callable[[Txn, str], Image | None]
 
 
 class FormerName(TypedDict):
-    """The image had the name at its `revision`. While the row `is_recent`, a second rename may be on its way.
-    `is_awaited`: whether tenants are to wait for the successor's data; missing until the leader has decided.
-    `deleted` is the last known version of a deleted image whose data are retained. `tombstone_epoch` is the epoch in
-    which the changefeed brought the tombstone. Only within that epoch is `deleted` certain to be the last version."""
+    """The record that a public image had `name` at `revision`, before a successor may have taken the name.
+
+    While `is_recent` is set, a second rename may still follow. `is_awaited` is whether tenants must wait for the
+    successor's data; it is missing until the leader has decided. `deleted` is the last known version of a deleted image
+    whose data are retained. `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within
+    that epoch is `deleted` certain to be the last version.
+    """
 
     uuid: str
     owner: str
@@ -60,7 +63,7 @@ def exist(txn: Txn) -> bool:
 
 
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
-    """Those of one image, or all."""
+    """Return the former names of the image `uuid`, or of all images by default; at most _ROWS_MAX."""
     prefix = _ROWS + uuid.encode()
     found = []
     for key, data in islice(txn.scan("meta", prefix, listing.successor(prefix)), _ROWS_MAX):
@@ -70,7 +73,7 @@ def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
 
 
 def retained(txn: Txn, uuid: str) -> Image | None:
-    """The deleted image, if its data are retained for a successor."""
+    """Return the last version of a deleted image whose data are retained until its successor arrives, else None."""
     return next((row["deleted"] for row in rows(txn, uuid) if "deleted" in row), None)
 
 
@@ -79,11 +82,12 @@ def is_superseded(txn: Txn, uuid: str) -> bool:
 
 
 def note_superseded(txn: Txn, uuid: str) -> None:
-    """Another image has taken the name. That holds until this one is renamed again."""
+    """Record that another image has taken this image's name. The mark stays until this image is renamed again."""
     txn.put_row("meta", _SUPERSEDED + uuid.encode(), True)
 
 
 def may_stand_in(image: Image) -> bool:
+    """Return whether the image can be served in place of its successor: it is active, and public or community."""
     return image["status"] == "active" and image["visibility"] in OPEN
 
 
@@ -111,10 +115,10 @@ def _by_name(txn: Txn, find: Find, value: bytes, most: int = _NAMESAKES_MAX) -> 
 
 
 def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:
-    """Readers see `after` in place of `before`."""
+    """Update the former-name rows after readers' view of an image changed from `before` to `after`."""
     lost = _offered_as(before, zone)
     gained = _offered_as(after, zone)
-    # No build follows under a name that a new build had before its rollout, or an old one after it.
+    # No successor is expected under a name that a new build had before its rollout, or an old build after it.
     was_superseded = before and lost != gained and txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
     was_provisional = lost and gained and lost[1].startswith(gained[1])
     if before is not None and may_stand_in(before):
@@ -137,7 +141,10 @@ def _note(txn: Txn, uuid: str, owner: str, name: str, revision: int) -> None:
 
 
 def _last_revision(txn: Txn, image: Image, find: Find) -> int:
-    """When the name last meant this image: a newer image may have had it too for some time."""
+    """Return the last revision at which the image's name resolved to this image; 0 if that is unknown.
+
+    This is the image's own revision, unless a newer image that isn't hidden shares the name.
+    """
     with skipped("an image of the same name"):
         newer = (other for other in _builds_like(txn, find, image) if other["created_at"] > image["created_at"])
         if any(not other["os_hidden"] for other in newer):
@@ -146,7 +153,7 @@ def _last_revision(txn: Txn, image: Image, find: Find) -> int:
 
 
 def _offered_as(image: Image | None, zone: str | None) -> tuple[str, str] | None:
-    """Owner and name, if tenants find the image by that name."""
+    """Return the image's (owner, name) if tenants can find it by name in this zone's public list, else None."""
     if image is None or image["visibility"] != "public" or image["os_hidden"] or not listing.is_listed(image, zone):
         return None
     return (image["owner"], image["name"]) if image["owner"] and image["name"] else None

@@ -1,4 +1,4 @@
-"""A gate for a coroutine: it is resumed only while the gate is open."""
+"""Suspends a coroutine at each of its awaits while a condition holds, such as a slow commit in progress."""
 
 import asyncio
 import types
@@ -12,9 +12,10 @@ Result = TypeVar("Result")
 def gated(
     work: Coroutine[Any, Any, Result], closed_until: Callable[[], asyncio.Future[None] | None]
 ) -> Generator[Any, None, Result]:
-    """Run `work` in the present task. Before each of its steps, wait until `closed_until` returns no future.
+    """Run `work` in the current task, but resume it only while `closed_until()` returns None.
 
-    A cancellation waits too, since cleaning up may write. To `work` it all looks like an event loop that was busy.
+    If `closed_until()` returns a future, that is awaited first. A cancellation is delayed too, since cleanup code may
+    write. To `work` the delays look like a busy event loop.
     """
     error: BaseException | None = None
     try:

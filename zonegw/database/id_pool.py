@@ -1,4 +1,4 @@
-"""Image numbers of this gateway: taken in rising order from ID blocks that the registry granted, each number once.
+"""This gateway's pool of image numbers, which it issues in ascending order from ID blocks that the registry granted.
 
 `take` is part of the create's transaction, so a number is used exactly if its create is acknowledged. New blocks are
 requested long before the last one ends, with a size that follows the rate of creates. If few numbers are left anyway,
@@ -24,7 +24,7 @@ POOL_ROW = b"ids"
 
 
 class _State(TypedDict):
-    """`highest` is the highest number that was taken or sealed."""
+    """The stored state of the pool: its ID blocks, and the highest number that was issued or sealed."""
 
     highest: int
     blocks: list[IdBlock]
@@ -32,7 +32,7 @@ class _State(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Runway:
-    """How long the free numbers last at the present rate; `seconds` is None while the rate is 0."""
+    """An estimate of how long the free image numbers last at the current rate. `seconds` is None at a rate of 0."""
 
     numbers: int
     rate_per_s: float
@@ -58,7 +58,10 @@ class Rate:
 
 
 class IdPool:
-    """Operations on the pool, each inside the caller's transaction. The rate of creates is kept in memory only."""
+    """The pool of image numbers that this gateway may issue without contacting the registry.
+
+    Methods run in the caller's transaction. The rate of creates is kept in memory only.
+    """
 
     def __init__(self, limits: Limits, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._limits = limits
@@ -68,8 +71,11 @@ class IdPool:
         self._warned = False
 
     def take(self, txn: Txn, *, again: bool = False) -> int | None:
-        """The next number; None if no block has one. The create can ask `again` when it is sent; then it counts no more
-        for the rate. Without a number the registry issues one."""
+        """Issue the next image number, or return None if no block has a free number.
+
+        A create without a number tries once more when it is sent, with `again` so that it isn't counted twice in the
+        rate. If that fails too, the registry issues the number.
+        """
         state = self._state(txn)
         for block in state["blocks"]:
             if not block["sealed"] and block["next"] <= block["last"]:
@@ -87,7 +93,7 @@ class IdPool:
         return None
 
     def _warn(self, left: int) -> None:
-        """Log once each time that the free numbers become few."""
+        """Log one warning each time the count of free image numbers falls below the threshold."""
         low = self._is_low(left)
         if low and not self._warned:
             logger.warning(
@@ -103,11 +109,14 @@ class IdPool:
         return left < max(self._limits.id_block_min * self._limits.id_low_share, by_rate)
 
     def low(self, txn: Txn) -> bool:
-        """Whether so few numbers are free that an operator should know."""
+        """Return whether so few image numbers are free that the operator should be warned."""
         return self._is_low(self.on_hand(txn))
 
     def add(self, txn: Txn, first: int, last: int, token: int) -> None:
-        """Add a block that the registry granted. Raises ValueError if it is impossible or overlaps issued numbers."""
+        """Add an ID block that the registry granted.
+
+        Raises ValueError if its range is invalid, overlaps another block, or is not above all issued numbers.
+        """
         state = self._state(txn)
         if not 1 <= first <= last <= NUMBER_MAX:
             raise ValueError(f"the registry granted the impossible block {first}..{last}")
@@ -120,7 +129,7 @@ class IdPool:
         txn.put_row("meta", POOL_ROW, state)
 
     def seal(self, txn: Txn, reason: str) -> int:
-        """Seal all blocks; returns how many free numbers are lost."""
+        """Seal all ID blocks, so that no more numbers are issued from them. Return how many free numbers are lost."""
         state = self._state(txn)
         lost = 0
         for block in state["blocks"]:
@@ -133,7 +142,7 @@ class IdPool:
         return lost
 
     def highest(self, txn: Txn) -> int:
-        """The highest number that this gateway knows to be issued, to it or by it; 0 if there is none."""
+        """Return the highest image number that was granted to this gateway; 0 if there is none."""
         state = self._state(txn)
         return max(state["highest"], *(block["last"] for block in state["blocks"]), 0)
 
@@ -141,16 +150,20 @@ class IdPool:
         return _left(self._state(txn))
 
     def covers(self, txn: Txn, number: int) -> bool:
-        """Whether `number` belongs to a block that is not sealed."""
+        """Return whether `number` lies in an ID block of the pool that is not sealed."""
         return any(not b["sealed"] and b["first"] <= number <= b["last"] for b in self._state(txn)["blocks"])
 
     def blocks(self, txn: Txn) -> list[IdBlock]:
-        """All blocks, lowest numbers first."""
+        """Return the pool's ID blocks, including sealed blocks, lowest numbers first."""
         return self._state(txn)["blocks"]
 
     def wanted(self, txn: Txn, *, waiting: int = 0) -> int | None:
-        """Size of the block to request now, or None while more than half of the target is free. `waiting` creates at
-        most have no number yet. In many small blocks theirs would seal those of new images: the registry keeps few."""
+        """Return the size of the ID block to request from the registry now, or None if no block is needed.
+
+        None is needed while over half of the target is free, or the pool has `id_blocks_max` unsealed blocks. `waiting`
+        is an upper bound of the queued creates without a number. It raises the target, because the registry keeps few
+        blocks: many small grants would seal the blocks that new images use.
+        """
         target = max(self.target(), min(waiting, self._limits.id_block_max))
         on_hand = self.on_hand(txn)
         live = sum(1 for b in self._state(txn)["blocks"] if not b["sealed"])
@@ -164,12 +177,15 @@ class IdPool:
         return Runway(numbers, rate, numbers / rate if rate > 0 else None)
 
     def rate_per_s(self) -> float:
-        """Creates per second, averaged over about `id_rate_window_s`."""
+        """Return the image creates per second, averaged over about `id_rate_window_s`."""
         return self._hour.per_s()
 
     def target(self) -> int:
-        """How many numbers should be free: enough for `runway_h` at the average rate and for `id_burst_s` of a burst,
-        of which half must last until the next block is granted."""
+        """Return how many free image numbers the pool should hold.
+
+        The target covers `runway_h` at the average rate, and `id_burst_s` at the burst rate. Half of it must last until
+        the next block is granted.
+        """
         runway = self.rate_per_s() * self._limits.runway_h * 3600
         burst = self._minute.per_s() * self._limits.id_burst_s
         most = self._limits.id_block_max * self._limits.id_blocks_max
@@ -191,5 +207,5 @@ class IdPool:
 
 
 def _left(state: _State) -> int:
-    """How many numbers are free."""
+    """Return how many image numbers are free in the unsealed blocks."""
     return sum(b["last"] - b["next"] + 1 for b in state["blocks"] if not b["sealed"])

@@ -1,6 +1,7 @@
-"""The projects that a zone with `registry.learn_tenants` has learnt, as rows of `meta`.
+"""Stores the projects that a zone with `registry.learn_tenants` has added to its catalogue on demand ("learnt").
 
-A project is *asked for* first: from then on the changefeed includes it. It is *held* once its images were read.
+A project is first *requested*: from then on the changefeed includes it. It is *held* once its images were read. The
+rows are in the table `meta`.
 """
 
 from hashlib import blake2b
@@ -10,14 +11,14 @@ from zonegw.database.store import Txn, pack
 
 TENANTS_ROW = b"feed.tenants"
 MARK = "*learnt*"
-"""Stands for all learnt projects in TENANTS_ROW. So earlier releases know too that the catalogue lacks images."""
+"""The placeholder for all learnt projects in TENANTS_ROW. It shows earlier releases that the catalogue is partial."""
 _PACKED_MARK = pack(MARK)
 _PREFIX = b"feed.project."
 _SIZE = b"feed.projects"
 
 
 def is_partial(txn: Txn) -> bool:
-    """Whether the catalogue may lack images of projects that are not held."""
+    """Return whether the catalogue loads projects on demand, and so may lack the images of other projects."""
     return _PACKED_MARK in (txn.get("meta", TENANTS_ROW) or b"")
 
 
@@ -31,12 +32,12 @@ def is_held(txn: Txn, project: str) -> bool:
 
 
 def projects(txn: Txn) -> dict[str, bool]:
-    """Whether each is held."""
+    """Return the requested projects, each mapped to whether the catalogue already holds its images."""
     return dict(txn.decode("meta", key, row) for key, row in txn.scan("meta", _PREFIX, successor(_PREFIX)))
 
 
 def size(txn: Txn) -> tuple[int, int]:
-    """The number of projects, and the bytes of their IDs."""
+    """Return the number of requested projects, and the total length of their IDs in bytes."""
     count, size_bytes = txn.row("meta", _SIZE) or (0, 0)
     return count, size_bytes
 

@@ -1,4 +1,4 @@
-"""The registry's feature level as this zone last heard it. A cut-off zone must know what the registry will accept."""
+"""Stores the registry's last known feature level, so that a partitioned zone knows what the registry will accept."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,12 +17,12 @@ class Registry(Protocol):
 
 
 def in_force(txn: Txn) -> int:
-    """0 before the first contact."""
+    """Return the registry's last known feature level; 0 before the first contact."""
     return int(txn.row("meta", _ROW) or 0)
 
 
 class Keeper:
-    """Stores the level that heartbeats report."""
+    """The background task that stores the registry's feature level, as reported in heartbeat responses."""
 
     def __init__(self, store: Store, registry: Registry) -> None:
         self._store = store
@@ -31,7 +31,7 @@ class Keeper:
         registry.on_position(lambda _position, _age_s: self._heard.set())
 
     async def run(self) -> None:
-        """Never returns."""
+        """Store the registry's feature level whenever a heartbeat reports a change. Runs until cancelled."""
         while True:
             await self._heard.wait()
             self._heard.clear()

@@ -1,8 +1,8 @@
-"""Indexes of the catalogue: one range of keys for each scope and sort key, so that a page costs the same at any size.
+"""The catalogue's indexes for image lists: one key range per scope and sort key, so that a page has constant cost.
 
-A scope is a set of images that a client may list: all, public, community, those of an owner, and those shared with a
-project by its answer. A key is scope · sort code · value · created_at · UUID. The part after the sort code is the
-image's *place* in that order. It is the same in every scope, so that scopes can be merged.
+A scope is a set of images that a client may list: all, public, community, an owner's, or those shared with a project
+with a given member status. A key is scope · sort code · value · created_at · UUID. The part after the sort code is the
+image's sort position (`place`). It is the same in every scope, so that scopes can be merged.
 
 Images that this zone does not list are in a second set of scopes, so that they cost ordinary lists nothing.
 """
@@ -26,7 +26,7 @@ COMMUNITY = b"c"
 OWNER = b"o"
 _UNLISTED = b"x"
 EVERY = [ALL, _UNLISTED + ALL]
-"""The scopes of the whole catalogue. ALL has only what this zone lists."""
+"""The scopes that together cover the whole catalogue. ALL alone has only the images that this zone lists."""
 _MEMBER_CODES: dict[MemberStatus, bytes] = {"accepted": b"m", "pending": b"w", "rejected": b"r"}
 # Bytes of a string that take part in the order; an LMDB key has at most 511.
 TEXT_BYTES = 200
@@ -55,28 +55,28 @@ def owner_scope(owner: str) -> bytes:
 
 
 def owner_in(key: bytes) -> bytes | None:
-    """The hashed project, if the key is in the scope of an owner."""
+    """Return the hashed project ID in an index key of an owner's scope; None for a key of another scope."""
     scope = key.removeprefix(_UNLISTED)
     return scope[1:17] if scope.startswith(OWNER) else None
 
 
 def member_scope(project: str, status: MemberStatus) -> bytes:
-    """Images that are shared with a project and to which it answered `status`."""
+    """Return the index prefix of the images that are shared with `project` and have this member status."""
     return _MEMBER_CODES[status] + hashed(project)
 
 
 def is_listed(image: Image, zone: str | None) -> bool:
-    """Whether the zone's lists have the image. Without a zone, they have all."""
+    """Return whether the image appears in the image lists of `zone`; always True if `zone` is None."""
     return "listed_in" not in image or zone is None or zone in image["listed_in"]
 
 
 def of_all_zones(scopes: list[bytes]) -> list[bytes]:
-    """The scopes, and their counterparts with the images that this zone does not list."""
+    """Return `scopes` plus their counterparts for the images that this zone does not list."""
     return [*scopes, *(_UNLISTED + scope for scope in scopes)]
 
 
 def image_scopes(image: Image, zone: str | None = None) -> list[bytes]:
-    """The scopes that contain the image in this zone."""
+    """Return the index prefixes (scopes) under which this zone indexes the image, such as public or by owner."""
     found = [ALL]
     if image["owner"] is not None:
         found.append(owner_scope(image["owner"]))
@@ -88,7 +88,9 @@ def image_scopes(image: Image, zone: str | None = None) -> list[bytes]:
 
 
 def sort_value(image: Image, sort: SortKey) -> bytes:
-    """The image's value of `sort`, encoded so that bytes sort as values do and no value is a prefix of another."""
+    """Encode the image's attribute `sort` so that byte order matches value order and no value is a prefix of
+    another.
+    """
     value = image["uuid"] if sort == "id" else image[sort]
     if value is None:
         return b"\x00"
@@ -102,17 +104,17 @@ def text_value(text: str) -> bytes:
 
 
 def place(image: Image, sort: SortKey) -> bytes:
-    """The image's place in the order of `sort`."""
+    """Return the image's sort position in the index for `sort`: its encoded value, creation time and UUID."""
     return sort_value(image, sort) + _tie_breaker(image)
 
 
 def _tie_breaker(image: Image) -> bytes:
-    """Orders images with equal values."""
+    """Return the key suffix that orders images with equal sort values: creation time, then UUID."""
     return u64(image["created_at"]) + bytes.fromhex(image["uuid"].replace("-", ""))
 
 
 def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str | None = None) -> set[bytes]:
-    """The image's keys in the indexes for `sorts`."""
+    """Return the image's keys in the listing indexes for `sorts`; an empty set if `image` is None."""
     if image is None:
         return set()
     heads = _all_heads(image) if sorts is SORT_CODES else [SORT_CODES[sort] + sort_value(image, sort) for sort in sorts]
@@ -120,7 +122,7 @@ def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str |
 
 
 def _all_heads(image: Image) -> tuple[bytes, ...]:
-    """Sort code and value for each index, without a call for each."""
+    """Return the sort code and encoded value of the image for every index. The loop is unrolled to save calls."""
     return (
         b"c\x01" + u64(image["created_at"]),
         b"u\x01" + u64(image["updated_at"]),
@@ -138,7 +140,7 @@ def _common_heads(*values: str | None) -> list[bytes]:
 
 
 def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
-    """Replace the keys of `before` by those of `after`."""
+    """Replace the index keys of the image version `before` by those of `after`. Either version may be None."""
     if before is None:
         txn.put_keys("listing", keys(after, zone=zone))
         return
@@ -159,8 +161,11 @@ def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | Non
 def walk(
     txn: Txn, scopes: list[bytes], sort: SortKey, *, reverse: bool, after: bytes | None = None, value: bytes = b""
 ) -> Iterator[tuple[bytes, str]]:
-    """(place, UUID) of the images in any of `scopes`, in order and each once; only those after the place `after`, and
-    only those with the encoded sort value `value`, if given."""
+    """Yield (sort position, UUID) of the images in any of `scopes`, in the order of `sort` and without duplicates.
+
+    `after` is a sort position after which to start. `value` restricts the result to encoded sort values with that
+    prefix.
+    """
     ranges = [_range(txn, scope + SORT_CODES[sort], value, after, reverse) for scope in scopes]
     merged = heapq.merge(*ranges, reverse=reverse)
     return ((at, uuid_text(at[-16:])) for at, _ in groupby(merged))
@@ -178,6 +183,6 @@ def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: 
 
 
 def successor(prefix: bytes) -> bytes:
-    """The first key after every key that starts with `prefix`."""
+    """Return the lowest key above all keys that start with `prefix`, for use as the end of a prefix scan."""
     trimmed = prefix.rstrip(b"\xff")
     return trimmed[:-1] + bytes([trimmed[-1] + 1])

@@ -36,14 +36,15 @@ FORMAT = 1
 EXIT_STORAGE = 74
 # A healthy disk commits within this time. Suspending the writers would cost more than waiting for it.
 COMMIT_WAIT_MAX_S = 0.02
-# A commit costs as much as several writes. While writers keep arriving, it is put off so often, by two iterations each.
+# A commit costs as much as several writes. While writers keep arriving, it is deferred up to this many times, by two
+# loop iterations each.
 GATHER_LOOKS = 2
-# After so long the disk counts as hanging. Clients with usual timeouts give up their writes by then.
+# A commit that takes longer means that the disk hangs. Clients with usual timeouts have given up their writes by then.
 COMMIT_HEALTHY_MAX_S = 10.0
 
 
 class InUse(ConfigError):
-    """Another process has the store open."""
+    """Another process has locked the gateway's data directory."""
 
 
 class _LocalTxn(Txn):
@@ -59,8 +60,9 @@ class _LocalTxn(Txn):
         self._dbs = dbs
 
     def end(self) -> None:
-        """End the transaction and drop the reference to it: py-lmdb frees a reader slot, of which LMDB has few, only
-        then."""
+        """Abort the LMDB transaction and drop the reference to it. Only then does py-lmdb free its scarce reader
+        slot.
+        """
         self._txn.abort()
         self._txn = None
 
@@ -98,7 +100,10 @@ class _LocalTxn(Txn):
         return int(self._txn.stat(self._dbs[table])["entries"])
 
     def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
-        """LMDB fills pages only at the end of a table, so the rows that follow are taken out and appended too."""
+        """Insert rows that are sorted by key, packing them into full pages if few existing rows follow them.
+
+        LMDB fills pages only at the end of a table, so the following rows are removed and appended again.
+        """
         following = list(islice(self.scan(table, rows[0][0]), len(rows))) if rows else []
         are_few = len(following) < len(rows)
         if following and are_few:
@@ -109,14 +114,17 @@ class _LocalTxn(Txn):
             cursor.putmulti(rows, append=are_few)
 
     def pages(self) -> int:
-        """How many pages hold rows."""
+        """Return how many LMDB pages all tables occupy."""
         stats = (self._txn.stat(db) for db in self._dbs.values())
         return sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
 
 
 @dataclass(slots=True)
 class _Commit:
-    """A commit that has begun, and what follows its end. `next_txn` gets the next write transaction."""
+    """A commit in progress, with the waiters, callbacks and deferred writes to run when it ends.
+
+    `next_txn` resolves to the next write transaction.
+    """
 
     next_txn: Future[Any]
     began: float
@@ -126,7 +134,10 @@ class _Commit:
 
 
 class LocalStore(Store):
-    """The environment in `directory`. `sync=False` is for simulations: commits are not fsynced, and use no thread."""
+    """The database of a single gateway: an LMDB environment in `directory`, with group commit.
+
+    `sync=False` is for simulations: commits are then not fsynced, and use no thread.
+    """
 
     def __init__(self, directory: Path, limits: Limits, *, sync: bool = True) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -165,6 +176,7 @@ class LocalStore(Store):
             self._check_format()
 
     def _notice_first_release(self) -> None:
+        """Restart the `adoption` migration if release 32406e3 has opened this database."""
         try:
             undeleted = self.env.open_db(adoption.UNDELETED.encode(), create=False)
         except lmdb.NotFoundError:
@@ -194,8 +206,10 @@ class LocalStore(Store):
         return done
 
     def _write_txn(self) -> Any:
-        """The write transaction; it blocks while the thread has it. The commit is not finished here, because the caller
-        may hold the `committed` view and expects no callbacks."""
+        """Return the open write transaction, blocking until a commit in the background has ended.
+
+        This doesn't call `_finish`, because the caller may hold the `committed` view and expects no callbacks.
+        """
         if self._txn is None and self._under_way is not None:
             self._txn = self._under_way.next_txn.result()
             self._used = None
@@ -248,7 +262,7 @@ class LocalStore(Store):
         loop.call_soon(loop.call_soon, self._commit_unless_postponed, 1, GATHER_LOOKS)
 
     def _commit_unless_postponed(self, waited: int, looks: int) -> None:
-        if looks and waited < len(self._waiters):  # more wait than at the last look, so more may be coming
+        if looks and waited < len(self._waiters):  # new waiters have arrived since the last check, so more may follow
             loop = asyncio.get_running_loop()
             loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), looks - 1)
             return
@@ -276,7 +290,7 @@ class LocalStore(Store):
             self._dirty = True
 
     def _commit_end(self) -> asyncio.Future[None] | None:
-        """A future for the end of the commit in the background, if there is one."""
+        """Return a future that resolves when the background commit ends; None if no commit is in progress."""
         if self._under_way is None:
             return None
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -292,13 +306,18 @@ class LocalStore(Store):
         return f"this gateway's disk has not finished a commit for {for_s:.0f} s"
 
     async def check_commits(self) -> None:
-        """It doesn't wait: a commit that fails ends the process, so only one that hangs is left to report."""
+        """Raise Unavailable if a commit is hanging. This doesn't wait for a commit: a failed commit ends the
+        process.
+        """
         if (problem := self.hanging()) is not None:
             raise Unavailable(problem, retry_after_s=1)
 
     async def pause(self) -> None:
-        """What was written so far is committed only if a caller waits for `durable`, since a commit holds all writers;
-        otherwise it is committed later, together with the rest."""
+        """Yield to the event loop in the middle of long work, without forcing a commit.
+
+        A commit suspends all writers. So it is postponed, up to `commit_postponed_turns_max` times, unless a caller
+        waits for `durable`.
+        """
         self._pauses += 1
         try:
             await asyncio.sleep(0)
@@ -319,7 +338,7 @@ class LocalStore(Store):
         return future
 
     def commit(self) -> None:
-        """Write and fsync what is pending, and block until that is done. A failure ends the process."""
+        """Commit and fsync all uncommitted writes, and block until that is done. A failure ends the process."""
         while self._under_way is not None:
             self._finish(self._under_way)
         if not self._closed:
@@ -357,7 +376,7 @@ class LocalStore(Store):
         return commit
 
     def _write_out(self, txn: Any) -> Any:
-        """In the thread: commit `txn`, and return the next write transaction."""
+        """Commit `txn` and return the next write transaction. Runs in the commit thread; a failure ends the process."""
         try:
             txn.commit()
             # A command that was killed while `reading` keeps its reader slot, which stops LMDB from reusing pages.
@@ -367,7 +386,9 @@ class LocalStore(Store):
             end_process(f"the metadata store can't be written: {error}", EXIT_STORAGE)
 
     def _finish(self, commit: _Commit) -> None:
-        """Show the commit to clients and run what follows it, in one step. It blocks until the commit has ended."""
+        """Block until the commit has ended, then make it visible to clients and run its waiters and callbacks in one
+        step.
+        """
         if commit is not self._under_way:
             return
         self._write_txn()
@@ -386,18 +407,18 @@ class LocalStore(Store):
             self._schedule()
 
     def adjust_ballast(self) -> None:
-        """Give the ballast up if the disk is full, or make it again."""
+        """Delete the ballast file if the disk is nearly full, or create it again once there is free space."""
         with suppress(OSError):  # only commits must succeed
             self._ballast.adjust()
 
     def _end_committed(self) -> None:
-        """End the view of the previous commit, which keeps LMDB from reusing pages."""
+        """Close the read view of the previous commit, because an open view keeps LMDB from reusing pages."""
         if self._committed is not None:
             self._committed.end()
             self._committed = None
 
     def used_bytes(self) -> int:
-        """It is counted once after each commit, and never blocks."""
+        """Return the size of the LMDB pages in use. The value is computed once after each commit, and never blocks."""
         if self._used is None:
             view = self.committed() if self._txn is None else _LocalTxn(self._txn, self._dbs, self._report)
             self._used = self._page * view.pages()
@@ -410,7 +431,7 @@ class LocalStore(Store):
         return is_copy
 
     def close(self, *, commit: bool = True) -> None:
-        """Commit and close; the store can't be used afterwards. Without `commit`, close as a crash would."""
+        """Commit and close the database for good. With `commit=False`, discard uncommitted writes as a crash would."""
         if commit:
             self.commit()
         while commit and self._dirty:  # callbacks wrote
@@ -426,14 +447,17 @@ class LocalStore(Store):
         os.close(self._lock)
 
     def abandon(self) -> None:
-        """Close without the writes of a start that has failed."""
+        """Close the database after a failed start, discarding uncommitted writes."""
         self.close(commit=False)
 
 
 @contextmanager
 def reading(directory: Path) -> Iterator[Txn]:
-    """The latest commit, for another process. A table that the store's release lacks raises KeyError when it is read.
-    Raises ConfigError, lmdb.Error."""
+    """Open a read-only view of the latest commit in `directory`, for a process other than the gateway.
+
+    Raises ConfigError or lmdb.Error if the database can't be opened. Reading a table that the database's release lacks
+    raises KeyError.
+    """
     refuse_empty(directory)
     with mapped_file.read_only(directory, len(TABLES)) as env, env.begin() as txn:
         dbs = {name: env.open_db(name.encode(), txn=txn, create=False) for name in TABLES if txn.get(name.encode())}
@@ -441,7 +465,7 @@ def reading(directory: Path) -> Iterator[Txn]:
 
 
 def refuse_empty(directory: Path) -> None:
-    """Raise ConfigError if the store's file lost its content. LMDB would take it for a new one."""
+    """Raise ConfigError if the LMDB file exists but is empty, because LMDB would treat it as a new database."""
     file = directory / "data.mdb"
     if file.exists() and not file.stat().st_size:
         raise ConfigError(

@@ -1,10 +1,10 @@
-"""Where the images that have left the catalogue last stood in lists. A client may delete a page and then ask for the
-next one, at any gateway of a group.
+"""Remembers the sort values of images that have left the catalogue, so that they still work as pagination markers.
 
-They are rows of `meta`, which earlier releases ignore:
+A client may delete a page of images and then request the next page, at any gateway of a group. The markers are rows of
+`meta`, which earlier releases ignore:
 
 marker.count          -> how many images have left
-marker.s, slot        -> Marker; the slots are used in turn
+marker.s, slot        -> Marker; the slots form a ring buffer
 marker.u, UUID        -> slot
 marker.n, number      -> slot
 """
@@ -24,11 +24,11 @@ _NUMBER = b"marker.n"
 _KEPT = ("uuid", "number", "owner", "visibility", *(key for key in SORT_CODES if key != "id"))
 
 Marker = Image
-"""Only what decides on the order of lists and on who saw the image."""
+"""A removed image, reduced to the fields that determine its sort position and who could see it."""
 
 
 def remember(txn: Txn, image: Image) -> None:
-    """Keep the place of an image, instead of the oldest one."""
+    """Store the pagination marker of an image that leaves the catalogue. Beyond MARKERS_MAX, the oldest is replaced."""
     count = _row(txn, _COUNT, int) or 0
     slot = count % MARKERS_MAX
     if (oldest := _row(txn, _SLOT + u64(slot), dict)) is not None:
@@ -43,7 +43,7 @@ def remember(txn: Txn, image: Image) -> None:
 
 
 def find(txn: Txn, name: str | int) -> Marker | None:
-    """By UUID or image number."""
+    """Return the pagination marker of the removed image with this UUID or image number, if it is still stored."""
     slot = _row(txn, _key(name), int)
     found: Marker | None = None if slot is None else _row(txn, _SLOT + u64(slot), dict)
     return found
@@ -58,7 +58,10 @@ def _key(name: str | int) -> bytes:
 
 
 def _row(txn: Txn, key: bytes, form: type) -> Any:
-    """A damaged row is treated as missing: unlike others of `meta`, it is no reason to stop."""
+    """Return a decoded row of `meta`, or None if it is missing, corrupt or not of type `form`.
+
+    Unlike other rows of `meta`, a corrupt marker is no reason to fail.
+    """
     try:
         row = unpack(txn.get("meta", key) or b"")
     except (ValueError, TypeError):

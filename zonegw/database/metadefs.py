@@ -14,7 +14,7 @@ from zonegw.database.store import Txn
 from zonegw.records import Metadef, MetadefChange
 
 _COMPLETE = b"metadefs.complete"
-# The registry's limit. A longer name could be no key.
+# The registry's limit for the name of a namespace. A longer name might not fit into an LMDB key.
 NAME_CHARS_MAX = 80
 
 
@@ -47,7 +47,7 @@ class _Definition(msgspec.Struct):
 
 
 class _Metadef(msgspec.Struct):
-    """What readers rely on."""
+    """The schema that a namespace from the registry must match, because readers rely on these fields."""
 
     namespace: _Name
     revision: int
@@ -62,7 +62,7 @@ class _Change(msgspec.Struct):
 
 
 def get(txn: Txn, namespace: str) -> Metadef | None:
-    """A namespace, or None."""
+    """Return the metadata definitions of `namespace`, or None if the gateway has no such namespace."""
     if not 0 < len(namespace) <= NAME_CHARS_MAX:
         return None
     found: Metadef | None = txn.row("metadefs", namespace.encode("utf-8", "replace"))
@@ -70,22 +70,27 @@ def get(txn: Txn, namespace: str) -> Metadef | None:
 
 
 def names(txn: Txn) -> list[str]:
-    """The names of all namespaces, sorted."""
+    """Return the names of all namespaces of metadata definitions, sorted."""
     return [key.decode() for key, _ in txn.scan("metadefs")]
 
 
 def are_complete(txn: Txn) -> bool:
-    """Whether the changefeed can be followed without reading all namespaces first."""
+    """Return whether all namespaces were read since the last bootstrap, so that the changefeed keeps them current."""
     return txn.get("meta", _COMPLETE) is not None
 
 
 def begin_bootstrap(txn: Txn) -> None:
-    """Changes may be missed. Readers keep what is here until `replace_all`."""
+    """Mark the namespaces as incomplete, because a bootstrap skips their changes.
+
+    Readers see the stored namespaces until `replace_all`.
+    """
     txn.delete("meta", _COMPLETE)
 
 
 def replace_all(txn: Txn, found: list[Metadef]) -> None:
-    """The registry has these namespaces and no others."""
+    """Replace all stored namespaces by the registry's list, and mark them as complete. Invalid namespaces are
+    skipped.
+    """
     for key, _ in list(txn.scan("metadefs")):
         txn.delete("metadefs", key)
     for metadef in found:
@@ -96,7 +101,7 @@ def replace_all(txn: Txn, found: list[Metadef]) -> None:
 
 
 def apply(txn: Txn, change: MetadefChange) -> None:
-    """Apply a change of the feed, unless a newer one was here when all namespaces were read."""
+    """Apply a namespace's change from the changefeed, unless the stored namespace is newer."""
     with skipped("a change of metadata definitions"):
         msgspec.convert(change, _Change)
         known = get(txn, change["namespace"])

@@ -1,4 +1,4 @@
-"""Whether the zone's database was created by release 0.4.0 or later.
+"""Records whether release 0.4.0 or later created the zone's database, for `images.hold_public = "if-new"`.
 
 A rendered Helm chart can't distinguish a new zone from an upgraded zone. The database can, and a group shares it.
 """
@@ -10,10 +10,12 @@ _ROW = b"origin.holds_public"
 
 
 def note_new(txn: Txn) -> None:
-    """Call it in the transaction that creates the database's first session."""
+    """Record that this release created the database. Call it in the transaction that creates the first session."""
     txn.put_row("meta", _ROW, True)
 
 
 def holds_public(config: Config, txn: Txn) -> bool:
-    """The effective `images.hold_public`. Don't cache it: "if-new" becomes true shortly after the first start."""
+    """Return the effective `images.hold_public`. Don't cache it: "if-new" becomes true shortly after the first
+    start.
+    """
     return txn.get("meta", _ROW) is not None if config.hold_public == "if-new" else config.hold_public

@@ -23,8 +23,9 @@ from zonegw.records import (
     UpdatePatch,
 )
 
-# Versions that acks of this zone made of one image until the catalogue has caught up. Of older ones only the last
-# run without a gap is kept. The others count as another client's, which can only report a conflict where there is none.
+# How many versions of an image are remembered as produced by this zone, until the catalogue has caught up. Of older
+# versions only the last consecutive range is kept. The rest count as another client's, which at worst causes a false
+# conflict.
 OWN_VERSIONS_MAX = 256
 # In `attribute_versions`: the highest version of all attributes that are not listed.
 OTHERS = "*"
@@ -39,7 +40,7 @@ def empty() -> OverlayRow:
 
 
 def initial(create: CreateImage) -> Image:
-    """The image that `create` makes, as this zone shows it until the registry has it."""
+    """Return the image that `create` produces, as this zone shows it until the registry has applied the create."""
     attributes = create["attributes"]
     image: Image = {
         "name": attributes["name"],
@@ -76,7 +77,7 @@ def initial(create: CreateImage) -> Image:
 
 
 def patch_of(position: int, time_us: int, command: Command, state: PatchState = "pending") -> Patch:
-    """The patch for a queued command."""
+    """Return the overlay patch that shows readers the effect of a queued command."""
     if command["op"] == "create_image":
         return {"state": state, "time": time_us, "position": position, "kind": "create", "image": initial(command)}
     if command["op"] == "delete_image":
@@ -99,14 +100,17 @@ def patch_of(position: int, time_us: int, command: Command, state: PatchState = 
 
 
 def newest(catalogued: Image | None, acked: Image | None) -> Image | None:
-    """The one with the higher version."""
+    """Return whichever of the two images has the higher version, ignoring None. A tie goes to `catalogued`."""
     if catalogued is None or acked is None:
         return catalogued or acked
     return catalogued if catalogued["version"] >= acked["version"] else acked
 
 
 def effective(catalogued: Image | None, row: OverlayRow | None) -> Image | None:
-    """The image as this zone's tenants see it, or None. A parked create has "parked": True."""
+    """Return the image as this zone's tenants see it, with the row's patches applied; None if it doesn't exist.
+
+    An image whose create is parked has "parked": True.
+    """
     if row is None:
         return catalogued
     image = None if row["deleted"] else newest(catalogued, row["base"])
@@ -115,7 +119,8 @@ def effective(catalogued: Image | None, row: OverlayRow | None) -> Image | None:
         return image  # another zone's image with the same UUID: the registry's image is shown
     for patch in row["patches"]:
         if patch["kind"] == "create":
-            # The feed may bring the created image before the ack, whose answer was lost: later patches still apply.
+            # The feed may deliver the created image before the ack, if the response was lost: later patches still
+            # apply.
             image = image or patch["image"] | {"parked": patch["state"] == "parked"}
         elif patch["kind"] == "delete":
             return None
@@ -125,9 +130,10 @@ def effective(catalogued: Image | None, row: OverlayRow | None) -> Image | None:
 
 
 def same_create(pending: Image, registered: Image) -> bool:
-    """Whether the registry's image is the one that this zone created, and not another one with the same UUID.
+    """Return whether `registered` resulted from this zone's create of `pending`, rather than merely sharing its UUID.
 
-    Without a number, the time of the create identifies it: the registry keeps that, unless it is in the future there.
+    Without an image number, the home zone and creation time identify the image. The registry keeps that time, unless it
+    lies in the future by the registry's clock.
     """
     if pending["number"] is not None:
         return registered["number"] == pending["number"]
@@ -136,7 +142,7 @@ def same_create(pending: Image, registered: Image) -> bool:
 
 
 def patched(image: Image, patch: UpdatePatch) -> Image:
-    """`image` after one update."""
+    """Return a copy of `image` with the update `patch` applied."""
     image = image | {"properties": dict(image["properties"]), "updated_at": patch["time"]}
     attributes = cast("dict[str, Any]", image)  # updates name attributes by strings
     for name, value in patch["set"].items():
@@ -157,7 +163,10 @@ def patched(image: Image, patch: UpdatePatch) -> Image:
 
 
 def _members(members: dict[str, Member], patch: UpdatePatch) -> dict[str, Member]:
-    """As the registry will change them: a new member is pending; of an existing one the fields that are set change."""
+    """Return an image's members with the patch applied, as the registry will apply it.
+
+    A new member is pending by default. For an existing member, the fields that the patch sets change.
+    """
     given = patch.get("set_members")
     time = patch["time"]
     if given:
@@ -172,7 +181,7 @@ def _members(members: dict[str, Member], patch: UpdatePatch) -> dict[str, Member
 
 
 def pending_create(row: OverlayRow) -> CreatePatch | None:
-    """The image's create while that is pending or parked."""
+    """Return the patch of the image's create if the create is pending or parked, else None."""
     for patch in row["patches"]:
         if patch["kind"] == "create" and patch["state"] != "acked":
             return patch
@@ -180,9 +189,9 @@ def pending_create(row: OverlayRow) -> CreatePatch | None:
 
 
 def acknowledge(row: OverlayRow, position: int, revision: int, version: int | None, image: Image | None) -> None:
-    """The registry applied the write at `position` as `revision`, which made `version`.
+    """Record in the row that the registry applied the write at `position` as `revision`, producing `version`.
 
-    `image` is as it was when the registry answered, if the answer has it: a repeated answer shows later changes too.
+    `image` is the image in the registry's response, if any. The response to a retry includes later changes too.
     """
     row["acked"] = max(row["acked"], revision, image["revision"] if image is not None else 0)
     if version is not None:
@@ -201,7 +210,7 @@ def acknowledge(row: OverlayRow, position: int, revision: int, version: int | No
 
 
 def add_own_versions(row: OverlayRow, versions: list[int]) -> None:
-    """Writes of this zone made these versions."""
+    """Record that this zone's own writes produced these image versions, so that they don't count as conflicts."""
     own = [*row["own_versions"], *versions]
     row["own_versions"] = own[-OWN_VERSIONS_MAX:]
     for version in own[:-OWN_VERSIONS_MAX]:
@@ -211,13 +220,16 @@ def add_own_versions(row: OverlayRow, versions: list[int]) -> None:
 
 
 def own_run(row: OverlayRow) -> range:
-    """Versions that this zone made one after the other, before `own_versions`."""
+    """Return the range of consecutive image versions that this zone produced before those in `own_versions`."""
     return range(*row.get("own_run", [0]))
 
 
 def park(row: OverlayRow, position: int) -> None:
-    """The write at `position` is parked. Its patch stays if the image's create is parked too; otherwise it is removed,
-    and readers see the registry's image."""
+    """Update the overlay row after the write at `position` was parked.
+
+    The patch stays, marked as parked, if the image's create is parked too. Otherwise the patch is removed, and readers
+    see the registry's image.
+    """
     create = pending_create(row)
     if create is None or create["position"] > position:
         remove(row, position)
@@ -228,7 +240,7 @@ def park(row: OverlayRow, position: int) -> None:
 
 
 def remove(row: OverlayRow, position: int) -> None:
-    """Remove the write at `position`, which is the oldest of its patch."""
+    """Remove the write at `position` from the row. In a folded patch, it must be the oldest write."""
     patch = _patch_with(row, position)
     if patch is None:
         return
@@ -239,37 +251,43 @@ def remove(row: OverlayRow, position: int) -> None:
 
 
 def _patch_with(row: OverlayRow, position: int) -> Patch | None:
-    """The patch that contains the write at `position`."""
+    """Return the patch that contains the write at the queue position `position`, or None."""
     return next((p for p in row["patches"] if p.get("first", p["position"]) <= position <= p["position"]), None)
 
 
 def insert_before_parked(row: OverlayRow, patch: Patch) -> None:
-    """Insert the patch of a parked write that is pending again before the patches that are still parked."""
+    """Insert the patch of a retried write ahead of the patches that are still parked."""
     states = [one["state"] for one in row["patches"]]
     row["patches"].insert(states.index("parked") if "parked" in states else len(states), patch)
 
 
 def drop_registered_create(row: OverlayRow, registered: Image) -> None:
-    """Remove a parked create, and the patches parked after it, if the registry has the created image: the answer was
-    lost, then the session. Readers see the registry's image, which can be changed again."""
+    """Remove a parked create and the other parked patches from the row if the registry did apply that create.
+
+    This happens if the response and then the session were lost. Readers then see the registry's image, which can be
+    changed again.
+    """
     create = pending_create(row)
     if create is not None and create["state"] == "parked" and same_create(create["image"], registered):
         row["patches"] = [patch for patch in row["patches"] if patch["state"] != "parked"]
 
 
 def is_pending(row: OverlayRow) -> bool:
-    """Whether the registry has yet to decide on a write of the row."""
+    """Return whether the row has a write that the registry has not yet applied or refused."""
     return any(patch["state"] == "pending" for patch in row["patches"])
 
 
 def drop_reached(row: OverlayRow, revision: int) -> bool:
-    """Remove what the catalogue contains at `revision`; True if nothing of the row is left."""
+    """Remove the acked patches that the catalogue includes at `revision`. Return whether the row can now be deleted."""
     row["patches"] = [p for p in row["patches"] if p["state"] != "acked" or p.get("revision", 0) > revision]
     return not row["patches"] and row["acked"] <= revision
 
 
 def forget_acks(row: OverlayRow) -> None:
-    """Remove what an earlier epoch acknowledged, since the new one may not have it. Pending and parked writes stay."""
+    """Remove an earlier epoch's acks from the row, since the new epoch may lack those writes.
+
+    Pending and parked writes stay.
+    """
     own = [*row["own_before"], *row["own_versions"]][-OWN_VERSIONS_MAX:]
     row |= {"base": None, "acked": 0, "deleted": False, "own_versions": [], "own_before": own}
     row.pop("own_run", None)
@@ -283,18 +301,23 @@ def restore(row: OverlayRow, patch: Patch) -> None:
 
 
 def mark_deleted(row: OverlayRow, revision: int) -> None:
-    """The registry deleted the image. A delete wins over every update."""
+    """Record in the row that the registry deleted the image at `revision`. A delete wins over every update."""
     row["deleted"], row["base"], row["acked"] = True, None, revision
 
 
 def written(update: UpdateImage) -> list[str]:
-    """The attributes for which the registry compares the update's base version."""
+    """Return the attributes that the update writes, which the registry checks for conflicts against its base
+    version.
+    """
     return [*update["set"], *update["unset"], *(f"members.{project}" for project in update.get("set_members", ()))]
 
 
 def version_made_by(update: UpdateImage, registered: Image) -> int | None:
-    """The version that `update` made, if the registry applied it: the last one that changed any of its attributes
-    changed no others, and their values are those of the update."""
+    """Return the image version that `update` produced if the registry evidently applied it, else None.
+
+    The evidence: the last version that changed any of the update's attributes changed no others, and the image has the
+    update's values.
+    """
     versions = registered["attribute_versions"]
     attributes = set(written(update))
     made = max((version for name, version in versions.items() if name in attributes), default=0)
@@ -309,7 +332,7 @@ def _undated(image: Image) -> Image:
 
 
 def version_before(registered: Image, epoch_revision: int) -> int:
-    """The version that the image had when the epoch began with `epoch_revision`; 1 for a younger image."""
+    """Return the image's version at `epoch_revision`, where the current epoch began; 1 if it was created later."""
     if registered["revision"] <= epoch_revision:
         return registered["version"]
     return registered.get("epoch_version", 1)
@@ -318,10 +341,10 @@ def version_before(registered: Image, epoch_revision: int) -> int:
 def base_version(
     registered: Image, own_versions: list[int], base: int, attributes: list[str], run: range = range(0)
 ) -> int:
-    """The base version to send with an update of `attributes` that was made on version `base`.
+    """Return the base version to send to the registry with an update of `attributes` made on version `base`.
 
-    If no other client changed one of them since, this is the present version. Otherwise it is `base`, with which the
-    registry detects the conflict. The versions in `run` are this zone's too.
+    If no other client has changed any of the attributes since, this is the current version. Otherwise it is `base`,
+    with which the registry detects the conflict. `own_versions` and `run` are the versions that this zone produced.
     """
     changed = registered["attribute_versions"]
     for attribute in attributes:

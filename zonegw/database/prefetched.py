@@ -1,7 +1,8 @@
-"""Prefetched copies: data of other zones' images that this zone has put into a store of its own accord.
+"""Records prefetched copies: data of other zones' images that this zone has copied into a data store unrequested.
 
-The zone's record decides, not the registry's: an image has too few locations for all zones, and a copy must come and
-go during a partition. Each version from the registry is merged with the record before it enters the catalogue.
+The zone's record is authoritative, not the registry's: an image can't have a location for every zone, and copies must
+be added and removed during a partition. Each image version from the registry is merged with the record before it enters
+the catalogue.
 """
 
 from collections.abc import Iterator
@@ -15,7 +16,10 @@ _ROWS = b"prefetched."
 
 
 class Row(TypedDict):
-    """`location` is None after the copy was removed. `registered` is what the registry has in its place."""
+    """This zone's record of its prefetched copy of an image.
+
+    `location` is None after the copy was removed. `registered` is the location that the registry lists for the copy.
+    """
 
     location: Location | None
     registered: Location | None
@@ -40,7 +44,10 @@ def uuids(txn: Txn) -> Iterator[str]:
 
 
 def location(txn: Txn, uuid: str) -> Location | None:
-    """The copy, unless its data were purged, or have passed to an undeleted image."""
+    """Return the location of this zone's prefetched copy of the image, or None.
+
+    A copy doesn't count if its data were purged, or now belong to an undeleted image.
+    """
     at = row["location"] if (row := get(txn, uuid)) else None
     return at if at and (txn.row("owners", at["key"].encode()) or {}).get("uuid") == uuid else None
 
@@ -50,12 +57,15 @@ def in_zone(image: Image, zone: str | None) -> Location | None:
 
 
 def is_permanent(image: Image, at: Location) -> bool:
-    """Whether the location stays when its zone needs space. After a retirement, the new home has no other original."""
+    """Return whether the location is active and is not evicted when its zone needs space.
+
+    A prefetched copy in the home zone is permanent: after a zone's retirement, the new home zone has no other original.
+    """
     return at["status"] == "active" and ("prefetched" not in at or at["zone"] == image["home_zone"])
 
 
 def arriving(txn: Txn, image: Image, zone: str) -> Image:
-    """Note what the registry's image says of the copy; returns it `merged`."""
+    """Record which prefetched location the registry lists for this zone, and return the image as `merged` does."""
     if (row := get(txn, image["uuid"])) is None:
         return image
     ordinary = {at["key"] for at in image["locations"] if at["zone"] == zone and "prefetched" not in at}
@@ -67,7 +77,7 @@ def arriving(txn: Txn, image: Image, zone: str) -> Image:
 
 
 def merged(txn: Txn, image: Image, zone: str | None) -> Image:
-    """The image with the zone's prefetched copy as the zone knows it."""
+    """Return the image with this zone's prefetched location taken from the zone's own record, not from the registry."""
     if image["size"] is None or (row := get(txn, image["uuid"])) is None:
         return image
     others = [at for at in image["locations"] if at["zone"] != zone or "prefetched" not in at]

@@ -1,8 +1,8 @@
-"""Quarantine: records that this gateway can't process, set aside so that all others go on.
+"""Quarantine: holds the records that this gateway can't process, so that they don't block the other records.
 
-There are two kinds: images from the registry (source `registry`), and rows of this store that a background task could
-not process (their table is the source). Each is kept as it was, with the reason. An image leaves the quarantine with
-the next version that can be processed, a row when it is put back.
+There are two kinds: images from the registry (source `registry`), and database rows that a background task could not
+process (their table is the source). Each is kept unchanged, with the reason. An image leaves the quarantine with its
+next version that can be processed, and a row when it is put back.
 """
 
 import logging
@@ -28,7 +28,7 @@ _DROPPED = b"quarantine.dropped"
 
 
 class QuarantineRow(TypedDict):
-    """`data` is the packed record, None if there was no room for it or it is lost."""
+    """A quarantined record with its reason. `data` is the encoded record; None if it did not fit or is lost."""
 
     source: str
     key: bytes
@@ -38,7 +38,7 @@ class QuarantineRow(TypedDict):
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Whether the process must not go on: the metadata store or memory failed."""
+    """Return whether the error must end the process: an LMDB failure, lack of memory, or a non-`Exception`."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_fatal, error.exceptions))
     if isinstance(error, lmdb.BadValsizeError):
@@ -47,7 +47,7 @@ def is_fatal(error: BaseException) -> bool:
 
 
 def concerns_record(error: Exception) -> bool:
-    """Whether the record that was processed is at fault, and not a disk, another process or the configuration."""
+    """Return whether the record being processed caused the error, rather than a disk, another process or a setting."""
     if isinstance(error, RegistryRefused):
         return error.malformed
     return not is_fatal(error) and not isinstance(error, (GatewayError, OSError, RegistryAway))
@@ -55,7 +55,10 @@ def concerns_record(error: Exception) -> bool:
 
 @contextmanager
 def skipped(what: str) -> Iterator[None]:
-    """Work on one of many things in the background: if it is at fault, that is logged, and the others follow."""
+    """Log and suppress an error caused by the record that the block processes, so that a loop can continue.
+
+    `what` names the record in the log. Other errors propagate (see `concerns_record`).
+    """
     try:
         yield
     except Exception as error:
@@ -65,18 +68,21 @@ def skipped(what: str) -> Iterator[None]:
 
 
 class Quarantine:
-    """`quarantine` by source and key."""
+    """The table of records that this gateway can't process, keyed by their source and their original key."""
 
     def __init__(self, store: Store, limits: Limits, now_us: Callable[[], int]) -> None:
         self._store = store
         self._limits = limits
         self._now_us = now_us
 
-    # Setting aside.
+    # Adding records.
 
     def put(self, txn: Txn, source: str, key: bytes, data: bytes | None, error: BaseException) -> bool:
-        """Set a record aside. False if the quarantine is full: of an image then only the fact is counted. An image
-        without `data` must come from the registry again."""
+        """Quarantine a record, and return whether its data fitted within the limits.
+
+        Above `quarantine_max_bytes`, the entry is stored without data. At `quarantine_records_max`, no entry is stored,
+        and an image is only counted (`dropped`). An image without data must be fetched from the registry again.
+        """
         self.resolve(txn, source, key)
         reason = f"{type(error).__name__}: {error}"[: self._limits.quarantine_reason_max_chars]
         logger.error("%s record %s is set aside (zonegw quarantine list): %s", source, key.hex(), reason)
@@ -100,8 +106,10 @@ class Quarantine:
 
     @contextmanager
     def row(self, table: str, key: bytes) -> Iterator[None]:
-        """Work on one row of a table in the background: if that fails because of the row, it is moved here and the
-        caller goes on with the next one. A row stays in its table if there is no room here."""
+        """Quarantine a table row if the block fails because of that row, and suppress the error.
+
+        If the quarantine is full, the row stays in its table and the error propagates.
+        """
         try:
             yield
         except Exception as error:
@@ -113,7 +121,7 @@ class Quarantine:
                 raise
 
     def move(self, txn: Txn, table: str, key: bytes, error: Exception) -> bool:
-        """Move a row here; False if there is no room."""
+        """Move a row from `table` into the quarantine. Return False, and leave the row, if the quarantine is full."""
         data = txn.get(table, key)
         if data is None:
             return True
@@ -123,7 +131,10 @@ class Quarantine:
         return is_kept
 
     def readable(self, table: str, form: type[Row]) -> Iterator[tuple[bytes, Row]]:
-        """At start: the keys and rows of a table; those of another form are set aside, or left to the leader."""
+        """Yield the keys and decoded rows of `table` that match the type `form`, for loading a table at start.
+
+        The leader quarantines the other rows; a follower skips them.
+        """
         for key, data in list(self._store.read().scan(table)):
             found: list[Row] = []
             with suppress(NotLeader), self.row(table, key):
@@ -131,18 +142,20 @@ class Quarantine:
             yield from ((key, row) for row in found)
 
     def sweep(self, table: str, check: Callable[[Any], object]) -> int:
-        """Set aside the rows for which `check` fails; returns how many. It reads the whole table: call it after a
-        failure only."""
+        """Quarantine the rows of `table` for which `check` raises, and return their number.
+
+        This reads the whole table, so call it only after a failure.
+        """
         before = self._store.read().count(table)
         for key in [key for key, _ in self._store.read().scan(table)]:
             with self.row(table, key):
                 check(self._store.read().row(table, key))
         return before - self._store.read().count(table)
 
-    # Leaving.
+    # Removing records.
 
     def resolve(self, txn: Txn, source: str, key: bytes) -> None:
-        """The record, if it is here, can be processed by now, or was replaced."""
+        """Remove a record from the quarantine, if it is there, because it was processed or replaced."""
         place = _place(source, key)
         data = txn.get("quarantine", place)
         if data is not None:
@@ -151,7 +164,7 @@ class Quarantine:
             txn.put_row("meta", _BYTES, int(txn.row("meta", _BYTES) or 0) - len(row["data"] or b""))
 
     def put_back(self) -> int:
-        """Put all rows back into their tables; returns how many there were."""
+        """Move the quarantined table rows whose data were kept back into their tables, and return their number."""
         rows = [row for row in self.listed(self._store.read()) if row["source"] != REGISTRY and row["data"] is not None]
         with self._store.transaction() as txn:
             for row in rows:
@@ -161,16 +174,21 @@ class Quarantine:
         return len(rows)
 
     def begin_resync(self, txn: Txn) -> dict[bytes, int]:
-        """The registry is about to send all images again; returns what `end_resync` needs."""
+        """Prepare for a resync of all images: reset the `dropped` count, and return the snapshot that `end_resync`
+        needs.
+        """
         txn.delete("meta", _DROPPED)
         return self._images(txn)
 
     def _images(self, txn: Txn) -> dict[bytes, int]:
-        """The images that are here, and since when."""
+        """Return the keys of the quarantined images, each with the time of its quarantining in microseconds."""
         return {row["key"]: row["since_us"] for row in self.listed(txn) if row["source"] == REGISTRY}
 
     def end_resync(self, txn: Txn, before: dict[bytes, int]) -> None:
-        """The registry has sent all images: those that were here `before`, and did not come again, don't exist."""
+        """Remove the quarantined images that a finished resync did not deliver again, since they no longer exist.
+
+        `before` is the result of `begin_resync`.
+        """
         after = self._images(txn)
         for key, since_us in before.items():
             if after.get(key) == since_us:
@@ -182,19 +200,25 @@ class Quarantine:
         return [_read(place, data) for place, data in islice(txn.scan("quarantine"), rows_max)]
 
     def count(self, txn: Txn) -> int:
-        """Records that are set aside, including images of which nothing is kept."""
+        """Return the number of quarantined records, including images that were dropped because the quarantine was
+        full.
+        """
         return txn.count("quarantine") + self.dropped(txn)
 
     def dropped(self, txn: Txn) -> int:
-        """Images that can't be processed and of which nothing is kept: only a resync brings them again."""
+        """Return how many unprocessable images were dropped because the quarantine was full. Only a resync restores
+        them.
+        """
         return int(txn.row("meta", _DROPPED) or 0)
 
     def lost(self, txn: Txn) -> list[bytes]:
-        """The keys of the images of which only these are kept."""
+        """Return the keys of the quarantined images whose record was not kept, and must be fetched from the
+        registry.
+        """
         return [row["key"] for row in self.listed(txn) if row["source"] == REGISTRY and not row["data"]]
 
     def problem(self, txn: Txn) -> str | None:
-        """What the status says."""
+        """Return the status message about quarantined records, or None if the quarantine is empty."""
         first = next(iter(self.listed(txn, 1)), None)
         if first is None:
             return None
@@ -205,12 +229,12 @@ class Quarantine:
 
 
 def count_of(txn: Txn, source: str) -> int:
-    """How many records of one source are set aside."""
+    """Return how many quarantined records come from `source`, which is a table name or REGISTRY."""
     return sum(1 for _ in txn.scan("quarantine", source.encode() + b"\x00", source.encode() + b"\x01"))
 
 
 def _read(place: bytes, data: bytes) -> QuarantineRow:
-    """A row of the quarantine itself. Of a damaged one, its place still says what it was about."""
+    """Decode a row of the quarantine table. For a corrupt row, return a placeholder with the source and key only."""
     try:
         return msgspec.convert(unpack(data), QuarantineRow)
     except (ValueError, TypeError, msgspec.ValidationError):
@@ -220,12 +244,14 @@ def _read(place: bytes, data: bytes) -> QuarantineRow:
 
 
 def _place(source: str, key: bytes) -> bytes:
-    """A prefix must not make a key too long for LMDB."""
+    """Return a record's key in the quarantine table. A long key is hashed, so that it fits LMDB's limit with its
+    prefix.
+    """
     return source.encode() + b"\x00" + (key if len(key) <= 64 else blake2b(key, digest_size=32).digest())
 
 
 def packed(record: Any) -> bytes:
-    """A record as it is kept here, whatever it contains."""
+    """Encode any record for the quarantine, falling back to its `repr` if MessagePack can't encode it."""
     try:
         return pack(record)
     except (TypeError, ValueError, OverflowError, RecursionError):

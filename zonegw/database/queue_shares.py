@@ -1,7 +1,7 @@
-"""Shares of the write queue: how many pending writes each project has, and how many bytes these and its parked ones.
+"""Counts each project's use of the write queue: its pending writes, and the bytes of its pending and parked writes.
 
 A write counts for the project of the client that made it. The sums change in the transaction that changes a row, so a
-start reads no queue. Rows that were set aside as damaged can make them inexact, until no write is left.
+start needn't read the queue. Corrupt rows that were quarantined can make the sums inexact, until no write is left.
 """
 
 from collections import defaultdict
@@ -13,7 +13,7 @@ from typing import Any
 
 from zonegw.database.store import Txn
 
-# Rows of `meta`.
+# The key range of the sums in the table `meta`.
 _FIRST = b"queue.share."
 _END = b"queue.share/"
 
@@ -21,19 +21,19 @@ Add = Callable[[Txn, Any, int, int], None]
 
 
 def of(txn: Txn, project: str) -> tuple[int, int]:
-    """(pending writes, bytes) of a project."""
+    """Return a project's number of pending writes, and the bytes of its pending and parked writes."""
     writes, size_bytes = txn.row("meta", _key(project)) or (0, 0)
     return min(writes, txn.count("queue")), size_bytes
 
 
 def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
-    """The row of `command` was added, changed or removed."""
+    """Add `writes` and `size_bytes`, which may be negative, to the queue usage of the project that sent `command`."""
     _add(txn, _project(command), writes, size_bytes)
 
 
 @contextmanager
 def summed(txn: Txn) -> Iterator[Add]:
-    """An `add` for many rows, which writes the sums once, at the end."""
+    """Yield a batching replacement for `add`, which writes each project's sums once, when the block ends."""
     sums: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0])
 
     def count(_txn: Txn, command: Any, writes: int, size_bytes: int) -> None:

@@ -1,8 +1,9 @@
-"""Repair of the listing indexes and the usage after the rows of an image were dropped without being read.
+"""Repairs the listing indexes and the project usage after an image's rows were dropped without being read.
 
-It is then unknown under which values the image was indexed, so a pass reads the whole index for its UUID. That takes
-minutes with millions of images: it goes in steps, each of which commits with the position of the next. Until its end,
-readers check every entry (`Catalogue.walk`). The entries that it finds name the project whose usage is counted again.
+The values under which the image was indexed are then unknown, so a pass scans the whole index for its UUID. That takes
+minutes with millions of images, so the pass runs in steps, each of which commits with the position of the next. Until
+it ends, readers check every entry (`Catalogue.walk`). The image's entries also identify the project whose usage is
+recounted.
 """
 
 import asyncio
@@ -19,33 +20,36 @@ _PREFIX = b"repair."
 _PASS = _PREFIX + b"pass"
 _WAITING = _PREFIX + b"waiting."
 _PASS_IMAGES_MAX = 256
-# Takes a few milliseconds.
+# Index entries per step; a step takes a few milliseconds.
 STEP_ENTRIES = 4096
-# Of the event loop's time.
+# The fraction of the event loop's time that the repair may use.
 _BUSY_PART = 0.2
 
 Read = Callable[[Txn, str], Image | None]
-"""The image with a UUID as readers see it."""
+"""A function that returns the image with a given UUID as readers see it."""
 
 
 def note_dropped(txn: Txn, key: bytes) -> None:
-    """The image with this key has lost its rows, and its entries and its share of the usage have stayed."""
+    """Schedule a repair for an image whose rows were dropped while its index entries and usage stayed."""
     txn.put("meta", _WAITING + key, b"")
 
 
 def is_due(txn: Txn) -> bool:
-    """Whether the index may have entries that don't fit their image."""
+    """Return whether a repair is scheduled or running, so that the listing index may have stale entries."""
     return next(txn.scan("meta", _PREFIX, listing.successor(_PREFIX)), None) is not None
 
 
 def note_left(txn: Txn, image: Image, key: bytes) -> None:
-    """The image has left its owner's scope, where a pass would have found it."""
+    """Schedule a recount of the former owner's usage if an image that awaits repair was removed or changed owner.
+
+    The repair pass would no longer find the image among that owner's index entries.
+    """
     if txn.get("meta", _WAITING + key) is not None or key in (txn.row("meta", _PASS) or (b"", ()))[1]:
         usage.doubt(txn, image["owner"])
 
 
 async def run(store: Store, read: Read, zone: str) -> None:
-    """The background task; it never returns."""
+    """Repair the index and recount usage in throttled steps, whenever either is scheduled. Runs until cancelled."""
     while True:
         if not (is_due(store.read()) or usage.is_doubted(store.read())):
             await asyncio.sleep(store.limits.retry_delay_max_s)
@@ -59,7 +63,9 @@ async def run(store: Store, read: Read, zone: str) -> None:
 
 
 def step(txn: Txn, read: Read, zone: str) -> None:
-    """Do a bounded part of the work. The usage is counted through the index, so that comes first."""
+    """Run one bounded step of the index repair or, once that is done, of the usage recount, which relies on the
+    index.
+    """
     if not is_due(txn):
         usage.count_some(txn, read)
         return

@@ -1,10 +1,10 @@
-"""Rotation: tells whether a backup is deleted because this zone has made a newer one of its server.
+"""Detects backup rotation: the deletion of a backup after this zone has made a newer backup of the same server.
 
-The registry can't always tell: the newer one may be unfinished or parked, or be withdrawn from the queue by the next
-rotation. A row of `meta` names the backup that was created last here, for each owner and server. Another row
-leads from each backup to that one, since a user can remove the properties that name its server.
+The registry can't always detect it: the newer backup may be unfinished or parked, or be withdrawn from the queue by the
+next rotation. For each owner and server, a row of `meta` names the backup that was created last here. Each backup has a
+row that points to its server's row, since a user can remove the properties that name the server.
 
-A further row has the highest order of this zone's backups, so that they stay in order when the clock goes back.
+A further row has the highest order value of this zone's backups, so that they stay in order when the clock goes back.
 """
 
 from hashlib import blake2b
@@ -29,7 +29,10 @@ def _own_key(image: Image) -> bytes:
 
 
 def _position(image: Image) -> dict[str, str]:
-    """As the registry will accept it: the image may be pending, or have no data yet."""
+    """Return the backup's position among its server's backups, as the registry will derive it from the properties.
+
+    It is computed here because the image may be pending, or have no data yet.
+    """
     return recovery_points.claimed_position(image["properties"], image["created_at"])
 
 
@@ -38,7 +41,9 @@ def _order(image: Image) -> int:
 
 
 def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
-    """The properties of a new image. A backup gets ORDER if its time would put it before an earlier one."""
+    """Return a new image's properties, adding ORDER to a backup whose creation time would sort it before an earlier
+    one.
+    """
     if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
         return properties
     highest = txn.row("meta", _HIGHEST) or 0
@@ -47,12 +52,16 @@ def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str
 
 
 def seen(txn: Txn, image: Image) -> None:
-    """Note an image of this zone. The changefeed brings those that a lost database had."""
+    """Raise the stored highest backup order to that of `image`, if this image of the zone is a server's backup.
+
+    After the loss of the database, the images from the changefeed restore the value.
+    """
     if recovery_points.names_server(image) and _order(image) > (txn.row("meta", _HIGHEST) or 0):
         txn.put_row("meta", _HIGHEST, _order(image))
 
 
 def created(txn: Txn, image: Image) -> None:
+    """Record a newly created image as the newest backup of its server, if it is a backup."""
     seen(txn, image)
     if image["properties"].get("image_type") == "backup" and recovery_points.names_server(image):
         txn.put_row("meta", _key(image), image["uuid"])
@@ -60,7 +69,7 @@ def created(txn: Txn, image: Image) -> None:
 
 
 def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
-    """Note that the image is deleted; returns whether its server has a newer recovery point."""
+    """Remove the rotation records of a deleted image, and return whether its server has a newer recovery point."""
     if (key := txn.get("meta", _own_key(image))) is not None:
         txn.delete("meta", _own_key(image))
     elif recovery_points.names_server(image):

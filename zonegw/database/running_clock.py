@@ -1,4 +1,4 @@
-"""Running clock: the time for which gateways on this store have run, independent of the wall clock.
+"""A clock that measures how long gateways have run on this database, independently of the wall clock.
 
 It stops while no gateway runs, and a crash loses what was not saved. A delay by this clock can take longer than
 configured, never less.
@@ -13,7 +13,7 @@ _KEY = b"running_ms"
 
 
 class RunningClock:
-    """Milliseconds over all runs of the gateway."""
+    """A clock that counts the milliseconds for which the gateway has been running, summed across restarts."""
 
     def __init__(self, store: Store, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -24,5 +24,5 @@ class RunningClock:
         return self._before + int((self._clock() - self._started) * 1000)
 
     def save(self, txn: Txn) -> None:
-        """Store the present time; call it periodically."""
+        """Store the clock's reading, from which it resumes after a restart. Call this periodically."""
         txn.put_row("meta", _KEY, self.now_ms())

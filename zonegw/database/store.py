@@ -1,12 +1,12 @@
-"""The gateway's database as its use cases see it: tables of rows, with one door for writes.
+"""The interface of the gateway's database: tables of rows, which are written through transactions.
 
 - Each use case runs in a transaction, which is atomic.
 - What was written during one iteration of the event loop is committed together (group commit).
 - A write is acknowledged after `durable()`, and clients read `committed()`, so a crash can't undo what a client has
   seen.
 - Work that must wait for the commit is registered with `after_commit` of its transaction.
-- Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit holds only them.
-- Writes that need room are refused before the quota is reached. The changefeed may use a reserve, and deletes always
+- Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit suspends only them.
+- Writes that need space are refused before the quota is reached. The changefeed may use a reserve, and deletes always
   work, also on a full disk (`ballast`).
 
 A single gateway commits to its own disk (`local_store`), a group of gateways to its log (`zonegw.group.store`).
@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
-# A group's log names a table by its place here: add new ones at the end.
+# A group's log identifies a table by its index here: add new tables at the end.
 TABLES = (
     "meta", "catalogue", "numbers", "overlay", "listing", "queue", "retained", "parked", "uploads", "garbage", "cache",
     "far_garbage", "deposits", "staged", "imports", "deleted", "outside", "folded", "parked_images", "renumbered",
@@ -42,21 +42,21 @@ TABLES = (
 )  # fmt: skip
 
 
-# At least twice as fast as those of msgpack, with the same bytes.
+# The codec of msgspec is at least twice as fast as that of msgpack, and produces the same bytes.
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
 
 def pack(row: Any) -> bytes:
-    """The stored form of a row."""
+    """Encode a row as MessagePack for storage."""
     try:
         return _encode(row)
-    except TypeError:  # it takes no subclass of str, for example
+    except TypeError:  # msgspec rejects subclasses of str, for example
         return bytes(msgpack.packb(row))
 
 
 def unpack(data: bytes) -> Any:
-    """Raises ValueError or TypeError."""
+    """Decode a stored MessagePack row. Raises ValueError or TypeError if it is corrupt."""
     try:
         return _decode(data)
     except (msgspec.DecodeError, RecursionError, OverflowError) as error:
@@ -64,7 +64,7 @@ def unpack(data: bytes) -> Any:
 
 
 def uuid_text(key: bytes) -> str:
-    """The UUID with these 16 bytes, in a quarter of the time of `uuid.UUID`."""
+    """Format 16 bytes as a UUID string, four times as fast as `uuid.UUID`."""
     if len(key) != 16:
         raise ValueError(f"{len(key)} bytes are no UUID")
     digits = key.hex()
@@ -72,7 +72,7 @@ def uuid_text(key: bytes) -> str:
 
 
 def u64(number: int) -> bytes:
-    """A key that sorts as the number does."""
+    """Encode a number as an 8-byte big-endian key, so that keys sort in numeric order."""
     return number.to_bytes(8, "big")
 
 
@@ -81,10 +81,13 @@ SHARED_TABLES = {"meta": object, "catalogue": list, "overlay": dict, "usage": li
 
 
 class DamagedRow(Unavailable):
-    """A row of a shared table can't be decoded. The record that was being processed is not at fault, and can be tried
-    again when `zonegw.sync.damaged_rows` has dealt with the row. Clients see the text, so it names no image."""
+    """A row of one of the SHARED_TABLES is corrupt and can't be decoded.
 
-    definite = False  # the row may be read for the answer to a write
+    The record being processed is not at fault, and can be retried once `zonegw.sync.damaged_rows` has handled the row.
+    Clients see the message, so it names no image.
+    """
+
+    definite = False  # the row may be read for the response to a write
 
     def __init__(self, table: str, key: bytes, data: bytes) -> None:
         which = f"the row {key.decode(errors='replace')}" if table == "meta" else "a row"
@@ -95,11 +98,11 @@ class DamagedRow(Unavailable):
 
 
 Callbacks = dict[Callable[[], None], None]
-"""What is called after a commit, in the order of registration."""
+"""The functions to call after a commit, as a set in the order of registration."""
 
 
 class Txn(ABC):
-    """Reads and writes of one use case on named tables. Valid until its `with` ends, and never across an await."""
+    """A transaction or read view on the database's tables. Valid until its `with` ends, and never across an await."""
 
     __slots__ = ("_callbacks", "_on_damage")
 
@@ -115,24 +118,29 @@ class Txn(ABC):
 
     @abstractmethod
     def delete(self, table: str, key: bytes) -> bool:
-        """Whether the row was there."""
+        """Delete a row, and return whether it existed."""
 
     @abstractmethod
     def scan(
         self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end, in the order of keys or in reverse. Don't write to the table meanwhile."""
+        """Yield (key, value) for start <= key < end, in key order or reversed. Don't write to the table while
+        iterating.
+        """
 
     @abstractmethod
     def count(self, table: str) -> int: ...
 
     def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
-        """Put rows without values."""
+        """Store each key with an empty value, as for an index."""
         for key in keys:
             self.put(table, key, b"")
 
     def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
-        """Put rows that are sorted by key, and that few rows of the table follow. Equal keys have equal values."""
+        """Bulk-insert rows that are sorted by key and belong at or near the end of the table.
+
+        If a key occurs twice, or exists already, its values must be equal.
+        """
         for key, value in rows:
             self.put(table, key, value)
 
@@ -144,12 +152,14 @@ class Txn(ABC):
         self._callbacks[callback] = None
 
     def row(self, table: str, key: bytes) -> Any:
-        """The decoded row, or None. Raises as `decode` does."""
+        """Read and decode a row; return None if it doesn't exist. A corrupt row raises the errors of `decode`."""
         data = self.get(table, key)
         return None if data is None else self.decode(table, key, data)
 
     def decode(self, table: str, key: bytes, data: bytes) -> Any:
-        """A row that `scan` has found. Raises DamagedRow for a shared table, ValueError for another."""
+        """Decode a row's bytes. A corrupt row raises DamagedRow in one of the SHARED_TABLES, and ValueError
+        elsewhere.
+        """
         try:
             row = unpack(data)
         except (ValueError, TypeError):
@@ -161,7 +171,7 @@ class Txn(ABC):
         return row
 
     def damaged(self, table: str, key: bytes, data: bytes) -> DamagedRow:
-        """Report a row of a shared table to `Store.on_damage`; returns the error to raise."""
+        """Report a corrupt row to the `Store.on_damage` listeners, and return the error for the caller to raise."""
         error = DamagedRow(table, key, data)
         self._on_damage(error)
         return error
@@ -171,15 +181,15 @@ class Txn(ABC):
 
 
 class Store(ABC):
-    """The database on the disk of `directory`. Use it only from the thread of the event loop."""
+    """The gateway's database in `directory`, local or replicated. Use it only from the thread of the event loop."""
 
     def __init__(self, directory: Path, limits: Limits) -> None:
         self.directory = directory
         self.limits = limits
         self._damage_listeners: list[Callable[[DamagedRow], None]] = []
-        # Whether so little room is left that projects with many images must leave it to others.
+        # Whether so little space is free that projects with many images must leave it to others.
         self.is_scarce = False
-        # What was left of the quota and the disk when a transaction that grows last began.
+        # The free space within both the quota and the disk, at the last check.
         self.room_bytes = limits.store_soft_limit_bytes
         part_bytes = min(limits.scarce_part * shutil.disk_usage(directory).total, limits.scarce_disk_max_bytes)
         self._scarce_below_bytes = limits.disk_reserve_bytes + part_bytes
@@ -190,33 +200,42 @@ class Store(ABC):
 
     @property
     def is_writable(self) -> bool:
-        """False at a gateway that doesn't lead its group: there `transaction` raises NotLeader."""
+        """Whether this gateway may write. False if it doesn't lead its group: `transaction` then raises NotLeader."""
         return True
 
     @abstractmethod
     def read(self) -> Txn:
-        """A view of everything written so far, committed or not, for use cases that write. Valid until the next
-        await. Outside a `writer` it may block the event loop until a commit has ended, as `transaction` does."""
+        """Return a view of everything written so far, committed or not, for code that goes on to write.
+
+        The view is valid until the next await. Outside a `writer`, this may block the event loop until a commit has
+        ended, as `transaction` does.
+        """
 
     @abstractmethod
     def committed(self) -> Txn:
-        """A view of what is on the disk, for clients. Valid until the next await; it never waits for a commit."""
+        """Return a view of the committed rows, for serving clients. It never waits, and is valid until the next
+        await.
+        """
 
     @abstractmethod
     def version(self) -> object:
-        """A value, not None, that stays equal only for as long as `committed` shows the same rows."""
+        """Return a token for validating caches, which changes whenever `committed` shows other rows. It is never
+        None.
+        """
 
     @abstractmethod
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> AbstractContextManager[Txn]:
-        """The atomic transaction of one use case; nothing of it is kept if the body raises.
+        """Open an atomic write transaction, which is rolled back if the block raises.
 
         `grows` checks the quota first. `reserved` does too but may use the reserve; it is for the changefeed. Neither
-        is needed for what makes room: deletes, acks, and the removal of data. Raises StorageFull.
+        is needed for writes that free space: deletes, acks, and the removal of data. Raises StorageFull.
         """
 
     async def writer(self, run: Callable[[*Arguments], Coroutine[Any, Any, Result]], *arguments: *Arguments) -> Result:
-        """Await `run(*arguments)`, which is suspended whenever `read` and `transaction` would block. That doesn't
-        extend to tasks that it creates."""
+        """Await `run(*arguments)`, and suspend it whenever `read` or `transaction` would block the event loop.
+
+        Tasks that `run` creates are not covered.
+        """
         return await run(*arguments)
 
     async def ready(self) -> None:  # noqa: B027 - a group's store is always ready
@@ -228,15 +247,17 @@ class Store(ABC):
         write()
 
     def commit_age_s(self) -> float:
-        """For how long the commit that suspends writers has been running; 0 without such a commit."""
+        """Return for how many seconds a slow commit has been suspending writers; 0 without such a commit."""
         return 0.0
 
     def hanging(self) -> str | None:
-        """Why a commit counts as hanging."""
+        """Return a status message if the current commit has taken so long that the disk counts as hanging, else
+        None.
+        """
         return None
 
     async def check_commits(self) -> None:
-        """Raises a GatewayError unless commits succeed."""
+        """Check that the database can commit, and raise a GatewayError if it can't."""
         await self.durable()
 
     @abstractmethod
@@ -245,16 +266,18 @@ class Store(ABC):
 
     @abstractmethod
     def durable(self) -> asyncio.Future[None]:
-        """A future that is done once everything written so far is on the disk."""
+        """Return a future that resolves once everything written so far is on the disk."""
 
     @abstractmethod
     def used_bytes(self) -> int:
-        """Size of the pages that hold rows, without free pages of the file."""
+        """Return the size of the pages that hold rows, excluding the free pages of the file."""
 
     @abstractmethod
     def was_copied(self, txn: Txn) -> bool:
-        """At start: whether this is a copy or a restored backup, whose original may still issue image numbers. The
-        answer is True once: act on it in `txn`."""
+        """Return whether the database is a copy or a restored backup, whose original may still issue image numbers.
+
+        Call this at start. It returns True only once, so act on the result in `txn`.
+        """
 
     def on_commit(self, listener: Callable[[float], None]) -> None:
         """Call `listener(seconds)` after each commit, with the time that it took."""
@@ -265,7 +288,7 @@ class Store(ABC):
             listener(seconds)
 
     def on_damage(self, listener: Callable[[DamagedRow], None]) -> None:
-        """Call `listener` with each damaged row that a reader finds. The reader may be in a transaction."""
+        """Call `listener` with each corrupt row that a reader finds. The reader may be in a transaction."""
         self._damage_listeners.append(listener)
 
     def _report(self, row: DamagedRow) -> None:
@@ -273,11 +296,15 @@ class Store(ABC):
             listener(row)
 
     def note_spare(self, size: int) -> None:
-        """So many bytes on this disk are of prefetched copies. They give way, so they don't make space scarce."""
+        """Record how many bytes on this disk hold prefetched copies. They can be evicted, so `is_scarce` counts them as
+        free.
+        """
         self._spare_bytes = size
 
     def on_lack(self, make_room: Callable[[Path, int], None]) -> None:
-        """`make_room(directory, size)` frees so many bytes on the file system of this store, if it can."""
+        """Set the callback that frees disk space when little is left. It receives the directory and the bytes
+        wanted.
+        """
         self._make_room = make_room
 
     def check_room(self, reserve_bytes: int = 0) -> None:
@@ -299,6 +326,7 @@ class Store(ABC):
         return free
 
     def _lack(self, reserve_bytes: int) -> str | None:
+        """Return why there is no space for new metadata, or None. Also update `is_scarce` and `room_bytes`."""
         limits = self.limits
         used = self.used_bytes()
         free = self._free_bytes()
@@ -312,12 +340,14 @@ class Store(ABC):
         return None
 
     def problem(self) -> str | None:
-        """Why writes that add metadata are refused now."""
+        """Return why writes that add metadata are currently refused (quota or disk full), or None if they are
+        accepted.
+        """
         return self._lack(0)
 
 
 def call_back(callbacks: Iterable[Callable[[], object]]) -> None:
-    """Call what was registered with `after_commit`."""
+    """Run the callbacks that waited for a commit. An exception in one is logged, and the others still run."""
     for callback in callbacks:
         try:
             callback()

@@ -1,10 +1,9 @@
-"""Identity of a data directory: distinguishes it from a copy or a restored backup, which must not issue its image
-numbers again.
+"""Detects that a data directory is a copy or a restored backup, which must not issue its image numbers again.
 
-A snapshot of the machine or its disk brings the identity back with the data. Nothing on the machine can tell that from
-a restart; the registry does, at the next handshake (`zonegw.sync.sessions`).
+A snapshot of the machine or its disk restores the identity with the data. Nothing on the machine can distinguish that
+from a restart; the registry does, at the next handshake (`zonegw.sync.sessions`).
 
-The number of a device may change with each boot, so another number alone does not make a copy.
+A device number may change with each boot, so a different device number alone does not indicate a copy.
 """
 
 import ctypes
@@ -15,7 +14,7 @@ from typing import TypedDict
 from zonegw.database.store import Txn
 
 MACHINE_ID = Path("/etc/machine-id")
-# Beside the identity, which earlier releases compare as a whole.
+# The file system's ID has its own row, because earlier releases compare the identity row as a whole.
 _FILE_SYSTEM_ROW = b"identity.file_system"
 # statx(2): AT_FDCWD, the mask and offset of stx_btime, and the size of struct statx.
 _AT_FDCWD = -100
@@ -25,7 +24,9 @@ _STATX_BYTES = 256
 
 
 class Identity(TypedDict):
-    """Where the LMDB file is: machine ID, device, inode, and birth time in nanoseconds."""
+    """The values that distinguish the LMDB file from a copy: machine ID, device, inode, and birth time in
+    nanoseconds.
+    """
 
     machine: str | None
     device: int
@@ -47,7 +48,7 @@ def machine_id() -> str | None:
 
 
 def birth_time_ns(path: Path) -> int | None:
-    """When the file was created, or None if the file system or the kernel doesn't tell."""
+    """Return the file's creation time in nanoseconds, or None if the file system or the kernel doesn't report it."""
     buffer = ctypes.create_string_buffer(_STATX_BYTES)
     try:
         statx = ctypes.CDLL(None, use_errno=True).statx
@@ -64,13 +65,16 @@ def birth_time_ns(path: Path) -> int | None:
 
 
 def _file_system(directory: Path) -> int | None:
-    """The ID of the file system, if it outlasts a boot: ext4, Btrfs and ZFS have one, XFS repeats the device number."""
+    """Return the ID of the directory's file system if it is stable across boots, else None.
+
+    ext4, Btrfs and ZFS have such an ID; XFS only repeats the device number.
+    """
     found = os.statvfs(directory).f_fsid
     return None if found in (0, directory.stat().st_dev) else found
 
 
 def unchanged(txn: Txn, directory: Path) -> bool:
-    """Whether the directory has the recorded identity. The first start records it."""
+    """Return whether the directory still has its recorded identity, and so is no copy. The first start records it."""
     now = current(directory)
     file_system = _file_system(directory)
     recorded: Identity | None = txn.row("meta", b"identity")
@@ -88,13 +92,13 @@ def unchanged(txn: Txn, directory: Path) -> bool:
 
 
 def record(txn: Txn, directory: Path) -> None:
-    """Record the present identity, once the numbers that were granted to another one are given up."""
+    """Store the directory's current identity. For a copy, the original's ID blocks must be sealed in the same `txn`."""
     txn.put_row("meta", b"identity", current(directory))
     txn.put_row("meta", _FILE_SYSTEM_ROW, _file_system(directory))
 
 
 def forget(txn: Txn, *, is_copy: bool) -> None:
-    """The next start records the identity anew. With `is_copy` it first finds a changed one."""
+    """Clear the stored identity, so that the next start records it again. With `is_copy`, that start detects a copy."""
     if is_copy:
         txn.put_row("meta", b"identity", {})
     else:

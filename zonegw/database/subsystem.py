@@ -1,4 +1,4 @@
-"""The zone's database, with the parts that keep its main tables."""
+"""The database subsystem, which bundles the zone's database with the objects that manage its main tables."""
 
 import time
 from collections.abc import Callable
@@ -18,7 +18,10 @@ from zonegw.subsystem import Problems, Subsystem, Tasks
 
 
 class Database(Subsystem):
-    """All other subsystems get this one, and with it the configuration and the clocks. For `shows`, see `Catalogue`."""
+    """The subsystem that gives all others the catalogue, write queue, ID pool, quarantine, configuration and clocks.
+
+    `shows` returns whether an image belongs to the configured tenants.
+    """
 
     OF_LEADER = ("runway_s", "id_rate_per_s", "ids_low")
 
@@ -41,11 +44,13 @@ class Database(Subsystem):
         self.feed_state = FeedState()
 
     def writers(self, tasks: Tasks) -> Tasks:
-        """These tasks, each run as a `Store.writer`."""
+        """Wrap each task in `Store.writer`, so that a slow commit suspends the task instead of blocking the event
+        loop.
+        """
         return {name: partial(self.store.writer, run) for name, run in tasks.items()}
 
     def at_leader(self, tasks: Tasks) -> Tasks:
-        """The same if this gateway leads its zone; else none."""
+        """Return the tasks wrapped by `writers` if this gateway leads its zone, and no tasks otherwise."""
         return self.writers(tasks) if self.store.is_writable else {}
 
     def tasks(self) -> Tasks:

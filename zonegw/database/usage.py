@@ -14,10 +14,10 @@ from zonegw.records import Image
 
 # Set once all images are counted.
 _COUNTED = b"usage.kept"
-# Before a hashed project whose sums may be wrong. The row is [last counted UUID, images, size] of the new count.
+# The key prefix, followed by the hashed project, of a scheduled recount. The row is [last counted UUID, images, size].
 _DOUBTED = b"usage.doubted."
 _NOT_BEGUN = ("", 0, "0")
-# Takes a few milliseconds.
+# Images per step of a recount; a step takes a few milliseconds.
 STEP_IMAGES = 128
 SHARE_BYTES = 28
 _NO_SHARE = bytes(SHARE_BYTES)
@@ -25,7 +25,7 @@ _NO_SHARE = bytes(SHARE_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Sums over the images of one project."""
+    """The number and total data size of one project's images, for quota checks."""
 
     images: int = 0
     size_bytes: int = 0
@@ -37,7 +37,7 @@ def of(txn: Txn, project: str | None) -> Usage:
 
 
 def has_most(txn: Txn, project: str) -> bool:
-    """Whether a project has more than half of all images, by number or by size. Reads a row for each project."""
+    """Return whether a project has more than half of all images, by number or by size. Reads a row for each project."""
     own = of(txn, project)
     rows = [txn.decode("usage", key, data) for key, data in txn.scan("usage")]
     images = sum(int(row[0]) for row in rows)
@@ -46,7 +46,7 @@ def has_most(txn: Txn, project: str) -> bool:
 
 
 def update(txn: Txn, before: Image | None, after: Image | None) -> None:
-    """Readers see `after` in place of `before`."""
+    """Adjust the owners' usage after readers' view of an image changed from `before` to `after`."""
     old = _share(before)
     new = _share(after)
     if old != new:
@@ -57,7 +57,7 @@ def update(txn: Txn, before: Image | None, after: Image | None) -> None:
 
 
 def _follow(txn: Txn, image: Image | None, *, sign: int) -> None:
-    """A new count of the owner that has passed the image needs its change too."""
+    """Add or subtract the image in a running recount of its owner's usage, if the recount has already passed it."""
     if image is None or image["owner"] is None:
         return
     key = _DOUBTED + listing.hashed(image["owner"])
@@ -66,13 +66,13 @@ def _follow(txn: Txn, image: Image | None, *, sign: int) -> None:
 
 
 def packed_share(image: Image) -> bytes:
-    """What the image adds to the sums, in SHARE_BYTES."""
+    """Encode the image's contribution to the usage, its hashed owner and its size, in SHARE_BYTES bytes."""
     project, _, size_bytes = _share(image)
     return _NO_SHARE if project is None else listing.hashed(project) + size_bytes.to_bytes(SHARE_BYTES - 16)
 
 
 def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
-    """Readers see new images with these results of `packed_share`."""
+    """Add new images to their owners' usage, given the result of `packed_share` for each. Running recounts restart."""
     for share in shares:
         if share != _NO_SHARE:
             _add_at(txn, share[:16], 1, int.from_bytes(share[16:]))
@@ -80,7 +80,7 @@ def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
 
 
 def begin(txn: Txn, images: Iterable[Image]) -> None:
-    """Count all `images` of a store in which that was not done yet, or must be done again."""
+    """Compute all projects' usage from `images`, unless the database has it already. Running recounts restart."""
     if txn.get("meta", _COUNTED) is None:
         for key, _ in list(txn.scan("usage")):
             txn.delete("usage", key)
@@ -91,7 +91,7 @@ def begin(txn: Txn, images: Iterable[Image]) -> None:
 
 
 def doubt(txn: Txn, project: str | None) -> None:
-    """The sums of the project may be wrong: have them counted again."""
+    """Schedule a recount of the project's usage, because its sums may be wrong."""
     if project is not None:
         doubt_hashed(txn, listing.hashed(project))
 
@@ -105,7 +105,7 @@ def is_doubted(txn: Txn) -> bool:
 
 
 def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
-    """Count the next images of a doubted project. After its last one, the new sums replace the old."""
+    """Count the next images of a project whose recount is scheduled. After its last image, store the new sums."""
     if (key := _first_doubted(txn)) is None:
         return
     last, images, size = txn.row("meta", _DOUBTED + key)
@@ -134,7 +134,7 @@ def _count_anew(txn: Txn) -> None:
 
 
 def _share(image: Image | None) -> tuple[str | None, int, int]:
-    """Owner of the image, and what it adds to the sums."""
+    """Return the image's contribution to the usage: (owner, number of images, bytes of its counted copies)."""
     if image is None or image["owner"] is None:
         return None, 0, 0
     copies = len(image["locations"])
@@ -152,7 +152,7 @@ def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: i
 def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
     used = txn.row("usage", key) or (0, 0)
     total = int(used[1]) + size_bytes
-    # Sizes that a gateway has made up can sum to more than a packed integer holds.
+    # False sizes from a gateway can sum to more than a MessagePack integer holds.
     row = [used[0] + images, total if total < 1 << 64 else str(total)]
     if row[0]:
         txn.put_row("usage", key, row)

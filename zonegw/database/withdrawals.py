@@ -1,6 +1,6 @@
 """Withdrawals: images that an operator has deactivated for the clients of this zone only.
 
-The registry has no say in them, so they work during a partition. Only the operator removes a row. It outlasts even the
+The registry is not involved, so they work during a partition. Only the operator removes a row. It outlasts even the
 image's delete, which a restore of the registry may undo.
 """
 

@@ -3,13 +3,13 @@
 - Durable: a write is in the queue once its transaction is committed.
 - First in, first out: the registry gets writes in the order in which the zone acknowledged them.
 - Reading does not remove. `ack`, `park`, `refuse` and `retract` do, in the transaction that records the registry's
-  answer, and `withdraw` does for an image that is deleted before the registry has heard of it.
+  response, and `withdraw` does for an image that is deleted before its create was sent.
 - Positions only rise. The highest one survives restarts, also that of an empty queue.
 - A write gets its session sequence, its final payload and its previous hash in the transaction that marks it as sent.
   They never change afterwards: the registry may have applied the write, so a retry must repeat it byte for byte.
 - Writes that the registry refused are parked, that is, kept in a dead-letter queue, with the later writes of the same
   image. None is dropped.
-- No project can fill the queue: the last `scarce_part` of its places and bytes is shared (`queue_shares`).
+- No project can fill the queue: the last `scarce_part` of its slots and bytes is shared (`queue_shares`).
 - Applied writes are retained for `queue_retain_h`, so that they can be sent again to a registry that was restored
   (`zonegw.sync.rewind`). Of a refused write only its sequence and hash are retained.
 """
@@ -37,13 +37,13 @@ PARKED_BEHIND: Refusal = {"code": "parked_behind", "message": "an earlier write 
 
 
 def chain_hash(previous: bytes, payload: bytes) -> bytes:
-    """The session's running hash after `payload`; the registry computes the same."""
+    """Return the session's running hash, extended by `payload`. The registry computes the same hash."""
     return blake2b(previous + payload, digest_size=16).digest()
 
 
 @dataclass(slots=True)
 class PendingWrite:
-    """A queued write: `command` as acknowledged and, once sent, exactly what was sent.
+    """A queued write: the `command` that this zone acknowledged and, once it is sent, the exact payload.
 
     `create_position` is the position of the image's create while that is pending. `epoch` is the one in which the base
     version was read (the payload's, once sent), 0 before the first bootstrap. `reoffered` writes were sent before, and
@@ -62,13 +62,17 @@ class PendingWrite:
     reoffered: bool = False
 
     def predecessors(self) -> list[int]:
-        """Return the sequences of the updates of its image that were unanswered when this write was sent."""
+        """Return the session sequences of the updates to the same image that were in flight when this write was
+        sent.
+        """
         return [] if self.payload is None else unpack(self.payload).get("follows", [])
 
     def keep_sent_base(self) -> None:
-        """Let the command have the base version that was sent, which includes this zone's own earlier changes.
+        """Copy the base version from the sent payload into `command`, since it includes this zone's own earlier
+        changes.
 
-        A write with predecessors got that base when it was sent, and may have advanced it over their changes since.
+        A write with predecessors is left alone: its command got that base when it was sent, and the base may have been
+        advanced over their changes since.
         """
         command = self.command
         if self.payload is None or command["op"] != "update_image" or self.predecessors():
@@ -77,7 +81,7 @@ class PendingWrite:
             command["base_version"] = unpack(self.payload).get("base_version", command["base_version"])
 
     def row(self) -> PendingWriteRow:
-        """The stored form; `PendingWrite(**row)` reads it."""
+        """Return the write as a row for storage. `PendingWrite(**row)` restores it."""
         return {
             "position": self.position,
             "uuid": self.uuid,
@@ -94,8 +98,11 @@ class PendingWrite:
 
 @dataclass(slots=True)
 class Session:
-    """The gateway's side of its session with the registry. The epoch is that of the last handshake, 0 before the first
-    one; the first one in it was at `entered_revision`. `ordinal` counts the sessions of this store."""
+    """The gateway's state of its session with the registry, which orders and deduplicates its writes.
+
+    `epoch` is the registry's epoch at the last handshake, or 0 before the first. `entered_revision` is the registry's
+    revision at the first handshake in that epoch. `ordinal` numbers the sessions of this database.
+    """
 
     uuid: str
     ordinal: int
@@ -111,7 +118,10 @@ class Session:
 
 
 class WriteQueue:
-    """Operations on the queue, each inside the caller's transaction."""
+    """The durable queue of this zone's writes to the registry, with the parked and the retained writes.
+
+    Methods run in the caller's transaction.
+    """
 
     def __init__(
         self,
@@ -143,15 +153,19 @@ class WriteQueue:
         return self.requeue(txn, uuid, command, create_position, epoch=epoch, reoffered=reoffered)
 
     def check_room(self, txn: Txn, writes: int = 1) -> None:
-        """Raises StorageFull if the queue has no room for this number of writes. An empty queue has, since those that
-        are retried together can't be divided."""
+        """Raise StorageFull if `writes` more writes would exceed the queue's maximum depth.
+
+        An empty queue accepts any number, since writes that are retried together can't be split.
+        """
         depth = txn.count("queue")
         if depth and depth + writes > self.depth_max:
             raise StorageFull("the write-ahead queue is full (limits.queue_depth_max) until the registry is back")
 
     def check_share(self, txn: Txn, project: str) -> None:
-        """Raises StorageFull if the queue is full, or the project must leave its last places to others. A project
-        takes one while more are free than it has, or than `scarce_part` of all."""
+        """Raise StorageFull if the queue is full, or is nearly full and the project has used up its fair share.
+
+        A project gets a slot while more slots are free than it occupies, or than `scarce_part` of all slots.
+        """
         if txn.count("queue") + 1 < (1 - self._limits.scarce_part) * self.depth_max:
             return
         self.check_room(txn)
@@ -160,7 +174,11 @@ class WriteQueue:
             raise _share_used_up(project)
 
     def check_bytes_share(self, txn: Txn, project: str, room_bytes: int) -> None:
-        """The same for `room_bytes`, which the metadata store has left. Parked writes count too."""
+        """Raise StorageFull if database space is scarce and the project's pending and parked writes exceed what is
+        free.
+
+        `room_bytes` is the free space of the database.
+        """
         is_scarce = self._limits.scarce_part * self._limits.store_soft_limit_bytes > room_bytes
         if is_scarce and queue_shares.of(txn, project)[1] > room_bytes:
             raise _share_used_up(project)
@@ -168,14 +186,19 @@ class WriteQueue:
     def requeue(
         self, txn: Txn, uuid: str, command: Command, create_position: int | None, *, epoch: int, reoffered: bool
     ) -> int:
-        """`append` for a write for which there is room."""
+        """Queue `command` without checking the depth limit, and return its position. The caller runs `check_room`
+        first.
+        """
         position = self._next_position(txn)
         write = PendingWrite(position, uuid, command, self._now_us(), create_position, epoch=epoch, reoffered=reoffered)
         self._put(txn, write)
         return position
 
     def withdraw(self, txn: Txn, positions: list[int]) -> bool:
-        """Remove the writes at `positions`, unless one of them is not pending or may have reached the registry."""
+        """Remove the writes at `positions` from the queue, and return whether that was possible.
+
+        Nothing is removed if any of them is not pending or may have reached the registry.
+        """
         writes = [self.get(txn, position) for position in positions]
         if any(write is None or write.sequence is not None or write.reoffered for write in writes):
             return False
@@ -184,7 +207,7 @@ class WriteQueue:
         return True
 
     def put_back(self, txn: Txn, write: PendingWrite) -> None:
-        """Queue a write again, at its old position, that was applied in an epoch that was lost."""
+        """Queue an applied write again at its old position, because a restored registry has lost it."""
         write.sequence = write.payload = write.previous_hash = None
         write.reoffered = True
         self._put(txn, write)
@@ -199,7 +222,7 @@ class WriteQueue:
         return position
 
     def highest_position(self, txn: Txn) -> int:
-        """The highest position that was ever given."""
+        """Return the highest queue position that was ever assigned; 0 before the first write."""
         return int.from_bytes(txn.get("meta", b"queue.highest") or b"", "big")
 
     def depth(self, txn: Txn) -> int:
@@ -210,7 +233,7 @@ class WriteQueue:
         return None if data is None else PendingWrite(**unpack(data))
 
     def pending(self, txn: Txn, after: int = 0) -> Iterator[PendingWrite]:
-        """Pending writes after the position `after`, in order."""
+        """Yield the pending writes after the queue position `after`, in order."""
         for _, data in txn.scan("queue", u64(after + 1)):
             yield PendingWrite(**unpack(data))
 
@@ -218,7 +241,7 @@ class WriteQueue:
         return next((int.from_bytes(key, "big") for key, _ in txn.scan("queue")), None)
 
     def oldest_us(self, txn: Txn) -> int | None:
-        """When the oldest pending write was acknowledged."""
+        """Return when the oldest pending write was queued, in Unix microseconds; None if the queue is empty."""
         return next((write.enqueued_us for write in self.pending(txn)), None)
 
     # Session.
@@ -238,7 +261,9 @@ class WriteQueue:
         command: Command,
         count: queue_shares.Add = queue_shares.add,
     ) -> None:
-        """Fix sequence, payload and previous hash of `write`; `command` is its final form."""
+        """Assign `write` its session sequence, payload and previous hash, and store it. `command` is the form to
+        send.
+        """
         write.sequence = session.highest_sequence + 1
         write.payload = pack(command)
         write.previous_hash = session.highest_hash
@@ -248,7 +273,10 @@ class WriteQueue:
         _put_row(txn, "queue", write, write.row(), count)
 
     def go_back(self, txn: Txn, session: Session, last: int, last_hash: bytes) -> None:
-        """The registry's session ends with operation `last`: writes that were sent after it get new sequences."""
+        """Reset the session to the sequence `last`, which is the last operation that the registry has.
+
+        Pending writes that were already sent become unsent, and later get new sequences.
+        """
         self._unsend(txn, 0)
         session.acked_sequence = session.highest_sequence = last
         session.acked_hash = session.highest_hash = last_hash
@@ -267,31 +295,39 @@ class WriteQueue:
             write.reoffered = True
             self._put(txn, write)
 
-    # Answers of the registry.
+    # Responses of the registry.
 
     def ack(self, txn: Txn, session: Session, write: PendingWrite, result: Ack) -> None:
-        """The registry applied `write`: it leaves the queue and is retained."""
+        """Move a write that the registry has applied from the queue to the retained writes."""
         self.settle(txn, session, [(write, result)])
 
     def park(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal, behind: int | None = None) -> None:
-        """The registry refused `write`: park it, `behind` the image's create if that is parked too."""
+        """Park a write that the registry has refused. `behind` is the position of a parked write that it depends on."""
         self.settle(txn, session, [(write, None)])
         self._move_to_parked(txn, write, reason, behind, session.uuid)
 
     def refuse(self, txn: Txn, session: Session, write: PendingWrite) -> None:
-        """The registry refused a write whose client gets the refusal as its answer: it is removed and not parked."""
+        """Remove a refused write from the queue without parking it, for example because its client receives the
+        refusal.
+        """
         self.settle(txn, session, [(write, None)])
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> None:
-        """The registry took neither `write` nor those sent after it into the session: park it, and have the others sent
-        under new sequences."""
+        """Park a sent write that the registry never accepted into the session.
+
+        The registry accepted no later write either, so these are sent again under new sequences.
+        """
         self._unsend(txn, write.position)
         session.highest_sequence, session.highest_hash = session.acked_sequence, session.acked_hash
         self.save_session(txn, session)
         self._move_to_parked(txn, write, reason, None, session.uuid)
 
     def settle(self, txn: Txn, session: Session, answered: Iterable[tuple[PendingWrite, Ack | None]]) -> None:
-        """Remove sent writes from the queue and retain them; of one without an ack only its sequence and hash."""
+        """Move writes that the registry has responded to from the queue to the table `retained`, and advance the
+        session.
+
+        For a refused write, whose ack is None, only the sequence and hash are retained.
+        """
         acked_us = self._age_us(txn)
         with queue_shares.summed(txn) as count:
             for write, result in answered:
@@ -315,7 +351,7 @@ class WriteQueue:
     # Parked writes.
 
     def unsent(self, txn: Txn, positions: Iterable[int]) -> list[PendingWrite]:
-        """The writes at `positions` that are pending and were not sent."""
+        """Return the writes at `positions` that are pending and were not sent yet."""
         found = (self.get(txn, position) for position in positions)
         return [write for write in found if write is not None and write.sequence is None]
 
@@ -324,9 +360,11 @@ class WriteQueue:
         self._move_to_parked(txn, write, PARKED_BEHIND, head, None)
 
     def park_lost(self, txn: Txn, write: PendingWrite, reason: Refusal) -> int:
-        """Park a write whose session, `reason["session"]`, was lost. It depends on its create if that is parked, or
-        else on the first write of its image that was parked for the same reason, if there is one. Returns the position
-        of that one, or else its own."""
+        """Park a write whose session, `reason["session"]`, was lost.
+
+        The write depends on its image's create if that is parked, or else on the image's first write that was parked
+        for the same loss. Returns the position of the write that it depends on, or its own position if there is none.
+        """
         if write.create_position is not None and self.is_parked(txn, write.create_position):
             self._move_to_parked(txn, write, reason, write.create_position, reason["session"])
             return write.create_position
@@ -364,7 +402,7 @@ class WriteQueue:
         txn.put("parked_images", UUID(write.uuid).bytes + u64(write.position), b"")
 
     def parked(self, txn: Txn, after: int = 0) -> Iterator[ParkedRow]:
-        """Parked writes after the position `after`, in order."""
+        """Yield the parked writes after the queue position `after`, in order."""
         for _, data in txn.scan("parked", u64(after + 1)):
             yield unpack(data)
 
@@ -376,14 +414,16 @@ class WriteQueue:
         return position is not None and txn.get("parked", u64(position)) is not None
 
     def number_given(self, txn: Txn, position: int | None) -> int | None:
-        """The number that the registry gave to the image of the create at `position`, while that is retained."""
+        """Return the image number that the registry returned for the create at `position`; None if no ack is
+        retained.
+        """
         if position is None or (data := txn.get("retained", u64(position))) is None:
             return None
         result = read_retained(txn, u64(position), data)["result"]
         return None if result is None else result["number"]
 
     def chain(self, txn: Txn, head: ParkedRow) -> Iterator[ParkedRow]:
-        """The parked write `head` and the later ones of its chain, in order."""
+        """Yield the parked write `head`, then the later parked writes of the same dependency chain, in order."""
         yield head
         first = head["write"]["position"] if head["behind"] is None else head["behind"]
         for row in self.parked_of(txn, head["write"]["uuid"], head["write"]["position"]):
@@ -391,14 +431,14 @@ class WriteQueue:
                 yield row
 
     def parked_of(self, txn: Txn, uuid: str, after: int = 0, *, reverse: bool = False) -> Iterator[ParkedRow]:
-        """Parked writes of an image, in order or in reverse."""
+        """Yield the parked writes of an image after the queue position `after`, in order or in reverse."""
         key = UUID(uuid).bytes
         for found, _ in txn.scan("parked_images", key + u64(after + 1), key + u64(2**64 - 1), reverse=reverse):
             if (row := txn.row("parked", found[16:])) is not None:  # it may be in quarantine
                 yield row
 
     def unpark(self, txn: Txn, write: PendingWrite) -> None:
-        """Remove `write` from the parked ones."""
+        """Delete `write` from the parked writes and from their index by image."""
         _delete_row(txn, "parked", write)
         txn.delete("parked_images", UUID(write.uuid).bytes + u64(write.position))
 
@@ -409,7 +449,7 @@ class WriteQueue:
         return txn.count("parked") == txn.count("parked_images")
 
     def index_parked(self, txn: Txn) -> None:
-        """Build the index by image for a store of a release that had none."""
+        """Build the index of parked writes by image if it is incomplete, as in the database of an earlier release."""
         if not self.is_parked_indexed(txn):
             for row in self.parked(txn):
                 write = row["write"]
@@ -418,8 +458,11 @@ class WriteQueue:
     # Retention.
 
     def _age_us(self, txn: Txn) -> int:
-        """The clock by which retained writes age. It continues from the newest of them while the process runs, so that
-        a step of the wall clock can't expire writes that a restored registry would lack."""
+        """Return the current time, in microseconds, on the clock by which retained writes expire.
+
+        The clock starts at the newest retained write and advances only while the process runs. So a jump of the wall
+        clock can't expire writes that a restored registry would lack.
+        """
         if self._age is None:
             self._age = self._newest_acked_us(txn), self._clock()
         began_us, began = self._age
@@ -432,8 +475,10 @@ class WriteQueue:
         return self._now_us()
 
     def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[bytes]:
-        """Keys of retained writes that are too old or too many, or of any `under_pressure`; at most
-        `prune_batch_max`."""
+        """Return the keys of the oldest retained writes that exceed the age or count limit; at most `prune_batch_max`.
+
+        With `under_pressure`, every retained write qualifies.
+        """
         oldest_us = self._age_us(txn) - int(self._limits.queue_retain_h * 3_600_000_000)
         surplus = txn.count("retained") - self._limits.queue_retain_max_writes
         doomed: list[bytes] = []
@@ -445,7 +490,7 @@ class WriteQueue:
         return doomed
 
     def prune(self, txn: Txn, *, under_pressure: bool = False) -> int:
-        """Delete what is `prunable`; returns how many writes that were."""
+        """Delete one batch of retained writes, as selected by `prunable`, and return their number."""
         doomed = self.prunable(txn, under_pressure=under_pressure)
         if doomed:
             last = read_retained(txn, doomed[-1], txn.get("retained", doomed[-1]) or b"")
@@ -456,7 +501,9 @@ class WriteQueue:
 
 
 class _RetainedForm(RetainedOperation):
-    """A `RetainedRow` as far as it is checked at every reading."""
+    """The schema against which a `RetainedRow` is validated on each read. It doesn't check the contents of the
+    write.
+    """
 
     hash: bytes
     acked_us: int

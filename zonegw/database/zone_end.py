@@ -1,6 +1,6 @@
-"""Rows of `meta` about ends: this zone is retired, other zones are, or this gateway's earlier store is gone.
+"""Records that this zone or other zones are retired, or that this gateway has lost its earlier database.
 
-They are read from the store on each use. Who has the rows knows what they say, whichever process has written them.
+The records are rows of `meta`. They are read on each use, so they take effect whichever process has written them.
 """
 
 import logging
@@ -20,13 +20,13 @@ _BEGAN_EMPTY = b"began_empty"
 
 
 class Retired(TypedDict):
-    """When this gateway heard that its zone is retired."""
+    """The record that this zone is retired, with the time at which the gateway learnt it."""
 
     at_us: int
 
 
 class BeganEmpty(EarlierSession):
-    """The session that this gateway had with a store that is gone, and when that was noticed."""
+    """The record that this gateway lost an earlier database: that database's session, and when the loss was noticed."""
 
     at_us: int
 
@@ -39,14 +39,14 @@ def is_retired(txn: Txn) -> bool:
 
 
 def retire(txn: Txn, now_us: int) -> None:
-    """Record for ever that this zone is retired."""
+    """Record permanently that this zone is retired."""
     if not is_retired(txn):
         row: Retired = {"at_us": now_us}
         txn.put_row("meta", _RETIRED, row)
 
 
 def retired_problem(txn: Txn) -> str | None:
-    """What operators are told if this zone is retired."""
+    """Return the message for operators if this zone is retired, else None."""
     if not is_retired(txn):
         return None
     return (
@@ -59,7 +59,7 @@ def retired_problem(txn: Txn) -> str | None:
 
 
 def retired_zones(txn: Txn) -> list[str]:
-    """The zones that were retired when the registry last listed them."""
+    """Return the names of the zones that were retired when the registry last listed the zones."""
     return txn.row("meta", _OTHERS_RETIRED) or []
 
 
@@ -67,17 +67,17 @@ def set_retired_zones(txn: Txn, zones: list[str]) -> None:
     txn.put_row("meta", _OTHERS_RETIRED, zones)
 
 
-# An earlier store.
+# A lost database.
 
 
 def began_empty(txn: Txn) -> BeganEmpty | None:
-    """None, unless this store replaces one with which the gateway had a session."""
+    """Return the record of the gateway's earlier session if this database replaces a lost database, else None."""
     row: BeganEmpty | None = txn.row("meta", _BEGAN_EMPTY)
     return row
 
 
 def note_empty_start(txn: Txn, earlier: EarlierSession, now_us: int) -> None:
-    """Record and log, once, that the first session of this store follows an `earlier` one."""
+    """Record and log, once, that this database started empty although the registry knows an `earlier` session."""
     if began_empty(txn) is None:
         row: BeganEmpty = {"session": earlier["session"], "last_sequence": earlier["last_sequence"], "at_us": now_us}
         txn.put_row("meta", _BEGAN_EMPTY, row)
@@ -85,7 +85,9 @@ def note_empty_start(txn: Txn, earlier: EarlierSession, now_us: int) -> None:
 
 
 def empty_start_message(row: BeganEmpty) -> str:
-    """What operators are told of a store that began empty."""
+    """Return the message that warns operators that the gateway started with an empty database and may have lost
+    writes.
+    """
     return (
         f"this gateway began with an empty store, but the registry knows its earlier session {row['session']}, up to "
         f"write {row['last_sequence']}. Writes that were only queued or parked in the earlier store are lost, and the "

@@ -1,4 +1,4 @@
-"""Batches: which pending writes can be sent now, and their final form."""
+"""Selects the pending writes that can be sent to the registry in one request, and builds their payloads."""
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -14,15 +14,18 @@ from zonegw.records import Command, ImageReference, PendingWriteRow
 
 # A recovery of the registry begins two epochs: one for its uncertain entries.
 _EPOCH_STEP = 2
-# Of the images that all batches in flight change. The registry writes each twice and returns it, however small the
-# change.
+# The total metadata size of the images that all batches in flight change. The registry writes each image twice and
+# returns it, however small the change.
 BATCH_IMAGES_MAX_BYTES = 8 << 20
 
 
 @dataclass(slots=True)
 class Batch:
-    """The writes of one request. `is_full`: the next write did not fit. `is_ahead`: it is sent before earlier batches
-    are answered. `predecessors` has, by a write's position, the unanswered updates of its image."""
+    """The pending writes that are sent to the registry in one request.
+
+    `is_full` means that the next write did not fit. `is_ahead` means that earlier batches were still in flight.
+    `predecessors` maps a write's queue position to the updates of the same image that still await their response.
+    """
 
     writes: list[PendingWrite]
     is_ahead: bool = False
@@ -32,7 +35,11 @@ class Batch:
 
 
 class Batches:
-    """Makes batches of the queue. `may_be_followed` tells whether later writes may leave before a write's response."""
+    """The builder of the batches in which the write queue is sent to the registry.
+
+    `may_be_followed(write)` returns whether later writes to the same image may be sent before that write's response
+    arrives.
+    """
 
     def __init__(self, db: Database, may_be_followed: Callable[[PendingWrite], bool]) -> None:
         self._store = db.store
@@ -44,10 +51,11 @@ class Batches:
         self._may_be_followed = may_be_followed
 
     def pick(self, txn: Txn, session: Session, in_flight: Sequence[Batch], writes_max: int) -> Batch:
-        """Return the writes after those in flight, until the batch is full or the next write needs a response first.
+        """Return the next batch: the writes after those in flight, until it is full or a write must wait for a
+        response.
 
-        Either all or none of them were sent before. A write names the unanswered create and updates of its image, so
-        that the registry refuses it if it has refused one of them.
+        Either all or none of its writes were sent before. A write refers to the create and updates of its image that
+        still await a response, so that the registry refuses it if it has refused one of them.
         """
         batch = Batch([], is_ahead=bool(in_flight))
         picked = batch.writes
@@ -78,7 +86,7 @@ class Batches:
         return batch
 
     def _can_follow(self, txn: Txn, session: Session, write: PendingWrite, predecessors: list[PendingWrite]) -> bool:
-        """Whether sending the write before the responses to its predecessors has the same outcome as waiting."""
+        """Return whether sending the write before the responses to its predecessors has the same outcome as waiting."""
         if write.command["op"] == "create_image" or not self._may_be_followed(predecessors[-1]):
             return False
         if len(predecessors) > FOLLOWS_MAX or write.position - predecessors[0].position > SESSION_WINDOW_MAX:
@@ -94,12 +102,15 @@ class Batches:
         return self._final(txn, session, write).get("base_version") in (None, registered["version"])
 
     def _is_far_from_create(self, txn: Txn, write: PendingWrite) -> bool:
-        """Whether the write would name its create by a sequence whose result the registry may have dropped by then."""
+        """Return whether the write is more than a session window after its image's pending create.
+
+        The write refers to that create by its sequence, whose result the registry may have dropped by then.
+        """
         create = write.create_position or write.position
         return write.position - create > SESSION_WINDOW_MAX and self._queue.get(txn, create) is not None
 
     def mark_sent(self, session: Session, batch: Batch) -> None:
-        """Give new writes their sequences and payloads. They may leave once that is durable."""
+        """Assign session sequences and payloads to the batch's writes. They may be sent once this is durable."""
         with self._store.transaction() as txn, queue_shares.summed(txn) as count:
             for write in batch.writes:
                 self._number(txn, write)
@@ -113,7 +124,7 @@ class Batches:
             self._queue.save_session(txn, session)
 
     def check_sendable(self, row: PendingWriteRow) -> None:
-        """Raises anything for a pending write that can't be read or sent."""
+        """Check that a queue row can be read and turned into a payload. A bad row may raise any exception."""
         write = PendingWrite(**row)
         read = self._store.read()
         if write.sequence is None:
@@ -129,7 +140,9 @@ class Batches:
                 self._catalogue.number_create(txn, write.uuid, number)
 
     def _final(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
-        """The command as it is sent: with the safest reference to its image and an up-to-date base version."""
+        """Return the write's command as it will be sent, with the safest reference to its image and a current base
+        version.
+        """
         if write.command["op"] == "create_image":
             return write.command
         create = self._queue.get(txn, write.create_position) if write.create_position is not None else None
@@ -141,7 +154,7 @@ class Batches:
         elif "base_version" in command:
             older = write.epoch not in (0, session.epoch)
             if older and write.epoch < session.epoch - _EPOCH_STEP:
-                # Nothing tells what others have changed between two recoveries.
+                # It is unknown what other clients changed between two recoveries.
                 base = self._catalogue.base_for(txn, write.uuid, 1, overlay.written(command))
                 return command | {"base_version": base}
             base = self._catalogue.base_for(
@@ -179,7 +192,10 @@ def _changes_by_image(batches: Sequence[Batch]) -> defaultdict[str, list[Pending
 
 
 def _name_predecessors(write: PendingWrite, final: Command, predecessors: list[PendingWrite]) -> None:
-    """Add `follows` to the final form of a write, and keep its base version (`PendingWrite.keep_sent_base`)."""
+    """List the predecessors' sequences as `follows` in the outgoing command `final`.
+
+    Also copy its base version to the stored command (see `PendingWrite.keep_sent_base`).
+    """
     assert final["op"] != "create_image"
     final["follows"] = [predecessor.sequence or 0 for predecessor in predecessors]
     if final["op"] == "update_image" and write.command["op"] == "update_image" and "base_version" in final:

@@ -32,23 +32,27 @@ from zonegw.sync.spool import Spool, SpoolLost
 
 logger = logging.getLogger(__name__)
 
-# Fewer take a few seconds one by one.
+# The fewest images for which a bulk copy pays off. Fewer take only a few seconds if stored one by one.
 IMAGES_MIN = 10_000
-# Of records that are sorted in memory; those of about 15,000 images.
+# The size of the records that are sorted in memory at once; about 15,000 images.
 RUN_BYTES = 32 << 20
-# What is done between two turns of other tasks: some milliseconds, also in a group.
+# The work between two yields to the event loop: some milliseconds, also in a group.
 STEP_IMAGES = 200
 STEP_ROWS = 2000
 
 _ROW = b"feed.copy"
 _TABLES = ("listing", "numbers", "catalogue")
-# What precedes a row of the catalogue in the spool: key, number, whether the zone has or owes its data, its usage.
+# The header of a catalogue row in the spool: key, number, whether the zone has or needs the image's data, and usage.
 _HEAD = struct.Struct(f">16sQ?{usage.SHARE_BYTES}s")
 
 
 class _Progress(msgspec.Struct):
-    """`after` is the last image number in the spool, None once it has all. The first `tables` are written, and the next
-    one up to the record that begins with `last`. `spool` is empty if the copy is being given up."""
+    """The stored progress of a bulk copy, from which it resumes after a restart.
+
+    `after` is the last image number in the spool, or None once all images are fetched. `tables` counts the completely
+    written tables; the next table is written up to the record that begins with `last`. `spool` names the spool's
+    directory, and is empty while the copy is being abandoned.
+    """
 
     spool: str
     feed_pass: int
@@ -72,7 +76,7 @@ class _Progress(msgspec.Struct):
 
 
 def document(txn: Txn) -> dict[str, Any] | None:
-    """The progress for the status. Fetching and writing count half each."""
+    """Return the bulk copy's progress for the status, or None without a copy. Fetching and writing count 50 % each."""
     if (at := _Progress.read(txn)) is None:
         return None
     fetched = 1 if at.after is None else min(1, at.fetched / max(1, at.images))
@@ -81,12 +85,14 @@ def document(txn: Txn) -> dict[str, Any] | None:
 
 
 def end(txn: Txn) -> None:
-    """In the transaction that gives the catalogue its position."""
+    """Delete the bulk copy's progress row. After a complete copy, do so in the transaction that sets the feed
+    position.
+    """
     txn.delete("meta", _ROW)
 
 
 async def batches(reads: BulkReads, on_failure: OnFailure, after: int, since: int = 0) -> AsyncGenerator[Batch]:
-    """All batches after an image number. The next one is on its way while the caller works."""
+    """Yield the registry's images after the image number `after` in batches, prefetching the next batch."""
     coming = asyncio.create_task(reads.batch(after, since, on_failure))
     try:
         while (batch := await coming).next is not None:
@@ -99,11 +105,13 @@ async def batches(reads: BulkReads, on_failure: OnFailure, after: int, since: in
 
 
 class _Outdated(Exception):
-    """What was copied so far is not what the catalogue needs."""
+    """The partial bulk copy no longer matches what the catalogue needs, for example after a new epoch."""
 
 
 class BulkCopy:
-    """Keeps its spool below `directory`."""
+    """A resumable copy of all the registry's images into an empty catalogue, via sorted files in
+    `data_dir`/bulk-copy.
+    """
 
     def __init__(
         self, db: Database, reads: BulkReads, intake: Intake, data: DataLifecycle, on_failure: OnFailure
@@ -118,12 +126,17 @@ class BulkCopy:
         self._directory = db.config.data_dir / "bulk-copy"
 
     def suits(self, images: int) -> bool:
-        """Whether the catalogue is empty, and so many images are worth a copy."""
+        """Return whether to use a bulk copy: the catalogue is empty, and the registry has at least IMAGES_MIN
+        images.
+        """
         read = self._store.read()
         return images >= IMAGES_MIN and self._catalogue.position(read) is None and not self._catalogue.count(read)
 
     async def begin(self, start: Position, images: int) -> None:
-        """Prepare `complete`. At `start` the registry had so many images."""
+        """Create the spool directory and progress row of a new bulk copy, which `complete` then carries out.
+
+        `images` is the number of images that the registry had at the position `start`.
+        """
         await self.remove_files()
         progress = _Progress(uuid4().hex, self._catalogue.present_pass(self._store.read()), start, images)
         (self._directory / progress.spool).mkdir(mode=0o700, parents=True)
@@ -131,8 +144,11 @@ class BulkCopy:
         logger.info("copying %d images from the registry; `zonegw status` shows the progress", images)
 
     async def complete(self, is_wanted: Callable[[Position], bool]) -> Position | None:
-        """Complete the copy that has begun, and return from where to follow the changefeed. None: there is no copy, or
-        it was given up, also because a copy from its position no longer `is_wanted`."""
+        """Finish the bulk copy in progress, and return the position from which to follow the changefeed.
+
+        Returns None if there is no copy or it had to be abandoned, for example because `is_wanted` rejects its start
+        position.
+        """
         if (progress := _Progress.read(self._store.read())) is None:
             return None
         try:
@@ -193,7 +209,7 @@ class BulkCopy:
                     size = 0
 
     def _records(self, images: list[msgspec.Raw], progress: _Progress) -> tuple[list[bytes], ...]:
-        """The records for each of _TABLES."""
+        """Convert encoded images into spool records, one list for each of _TABLES. Invalid images are quarantined."""
         entries: list[bytes] = []
         numbers = []
         rows = []
@@ -202,7 +218,7 @@ class BulkCopy:
         for encoded in map(bytes, images):
             image: Image = unpack(encoded)
             if not registry_images.is_valid(image):
-                self._intake.images([image], progress.start[1])  # sets it aside
+                self._intake.images([image], progress.start[1])  # quarantines it
                 continue
             key = bytes.fromhex(image["uuid"].replace("-", ""))
             is_here = zone in replicas.of(image) or zone in [at["zone"] for at in image["locations"]]
@@ -260,7 +276,9 @@ class BulkCopy:
                 self._data.image_arrived(txn, uuid)
 
     def _merge(self, txn: Txn, image: Image) -> None:
-        """Take the image's entries back, and put it as a bootstrap does."""
+        """Store an image that the database already knows as a bootstrap would, after removing its bulk-written index
+        entries.
+        """
         txn.delete("numbers", u64(image["number"] or 0))
         for entry in listing.keys(image, zone=self._zone):
             txn.delete("listing", entry)
@@ -270,7 +288,10 @@ class BulkCopy:
     # Giving up.
 
     async def _give_up(self, progress: _Progress) -> None:
-        """Remove the entries of images that were not written. Those that were stay for the next bootstrap."""
+        """Abandon the bulk copy: delete its spool, and the index entries of the images that it has not stored.
+
+        Images that were already stored stay for the next bootstrap.
+        """
         progress.spool = ""
         await self._save(progress)
         await self.remove_files()

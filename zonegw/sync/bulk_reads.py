@@ -1,4 +1,4 @@
-"""Reads of many images from the registry (`raftreg.api.bulk`). They go to the leader only if no other peer answers."""
+"""Reads many images from the registry (`raftreg.api.bulk`), using the leader only if no other peer responds."""
 
 import time
 from collections.abc import Awaitable, Callable
@@ -21,23 +21,29 @@ from zonegw.records import BootstrapChunk, Position
 
 # A busy peer reads a batch in small steps, between its other requests.
 _BATCH_IDLE_MAX_S = 10.0
-# The registry sends no more images at once.
+# The most images that the registry sends in one response.
 _BATCH_ROWS_MAX = 2000
 _PAGE_ROWS_MAX = 500
-# Above a full batch and one more step of the largest images.
+# The limit for a decompressed batch: more than a full batch plus one step of the largest images.
 _BATCH_MAX_BYTES = 128 << 20
 
 OnFailure = Callable[[Exception], Awaitable[None]]
-"""Is awaited when a page fails temporarily. If it returns, that page is read again; if it raises, the read ends."""
+"""A callback for a temporary failure to read a page. If it returns, the page is retried; if it raises, the read
+ends.
+"""
 
 
 class NoBulkReads(Exception):
-    """The peers that answer have an earlier release."""
+    """The reachable registry peers run an earlier release, which doesn't support bulk reads."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Images by number, each still encoded, as of `start` or later. `next` is None after the last one."""
+    """One page of a bulk read: still encoded images, ordered by number, as of the position `start` or later.
+
+    `unchanged` has the numbers of the omitted images. `next` is the number after which to continue, or None on the last
+    page.
+    """
 
     images: list[msgspec.Raw]
     unchanged: list[int]
@@ -46,7 +52,10 @@ class Batch:
 
 
 class Part(NamedTuple):
-    """The images with a value in one of the registry's indexes."""
+    """A selector for the images that have `value` in the registry's index `scope`, such as all images of one owner.
+
+    `after` is the cursor at which a partial read resumes.
+    """
 
     scope: str
     value: str
@@ -54,7 +63,7 @@ class Part(NamedTuple):
 
 
 class BulkReads:
-    """All calls raise RegistryAway and RegistryRefused."""
+    """The client for reading many images from the registry. Each call may raise RegistryAway or RegistryRefused."""
 
     def __init__(self, client: Client, translated: Callable[[], AbstractContextManager[None]]) -> None:
         self._client = client
@@ -64,8 +73,11 @@ class BulkReads:
         self._page_size = BatchSize(_PAGE_ROWS_MAX, client.paths)
 
     async def batch(self, after: int, since: int = 0, on_failure: OnFailure | None = None) -> Batch:
-        """The images after a number; those without a change after the revision `since` are `unchanged`. Raises
-        NoBulkReads."""
+        """Read the next batch of images after the image number `after`.
+
+        Images without a change after the revision `since` are only listed by number, in `unchanged`. Raises NoBulkReads
+        if the registry's release is too old.
+        """
         query = query_of({"after": after, "since": since})
 
         def request(headers: dict[str, str]) -> Awaitable[Any]:
@@ -84,8 +96,11 @@ class BulkReads:
     async def selection(
         self, parts: list[Part], on_failure: OnFailure | None = None
     ) -> tuple[BootstrapChunk, int, str]:
-        """A page of images, how many parts it completes, and the new `after` of the next one. Some images may belong to
-        no part."""
+        """Read one page of the images that `parts` select.
+
+        Returns the page, the number of parts that are now completely read, and the cursor (`after`) for the next part.
+        The page may include images that no part selects.
+        """
         body = {"parts": [part._asdict() for part in parts]}
 
         def request(headers: dict[str, str]) -> Awaitable[Any]:
@@ -98,7 +113,7 @@ class BulkReads:
         return {"images": page["images"], "start": (start.epoch, start.revision)}, page["done"], page["after"]
 
     async def owner(self, image: str | int) -> str | None:
-        """Of the image with this UUID or number; None also if there is no such image."""
+        """Fetch the owner of the image with this UUID or number; None if the image has no owner or doesn't exist."""
         with self._translated():
             try:
                 found = await self._client.request("GET", f"images/{image}".lower(), near=True)
@@ -128,9 +143,12 @@ class BulkReads:
         return round_trip_s / 2 if endpoint is self._source else round_trip_s
 
     async def _ask(self, attempt: Attempt) -> Any:
-        """Ask each peer once, the nearest first."""
+        """Send the request to one registry peer after another, nearest first, and return the first successful response.
+
+        The preferred peer, usually the leader, and peers that have recently failed come last.
+        """
         endpoints = self._client.endpoints
-        self._client.nearest()  # measures those that have failed
+        self._client.nearest()  # measures the peers that have failed
         failure: Exception | None = None
         for endpoint in sorted(
             endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, self._distance_s(one))

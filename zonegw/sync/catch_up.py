@@ -1,7 +1,7 @@
-"""Catch-up: the resync of a large catalogue whose next changes were compacted, as after a long copy or outage.
+"""Catch-up: an incremental resync of a large catalogue, after the registry has compacted the changes that it needs.
 
-The registry sends the images that have changed since the catalogue's position, and only the numbers of the others. An
-image whose number it doesn't name is gone.
+This happens after a long bulk copy or outage. The registry sends the images that have changed since the catalogue's
+position, and only the numbers of the others. An image whose number it doesn't send no longer exists.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,9 @@ from zonegw.sync.uplink import Uplink
 
 
 class CatchUp:
-    """For a catalogue of all images. `missing` gets each image that it drops."""
+    """An incremental resync of a catalogue that holds all tenants' images. It calls `missing` for each image it
+    drops.
+    """
 
     def __init__(
         self, store: Store, catalogue: Catalogue, uplink: Uplink, intake: Intake, missing: Callable[[Txn, Image], None]
@@ -31,13 +33,16 @@ class CatchUp:
         self._missing = missing
 
     async def run(self, on_failure: OnFailure) -> Position | None:
-        """Returns from where to follow the changefeed; None if all images must be read."""
+        """Fetch the changed images, drop the removed ones, and return the position from which to follow the changefeed.
+
+        Returns None if a full bootstrap is needed instead.
+        """
         read = self._store.read()
         position = self._catalogue.position(read)
         if position is None or self._catalogue.count(read) < bulk_copy.IMAGES_MIN:
             return None
         if any(row["source"] == REGISTRY for row in self._intake.quarantine.listed(read)):
-            return None  # only a bootstrap finds out whether an image that is set aside still exists
+            return None  # only a bootstrap finds out whether a quarantined image still exists
         start = None
         after = 0
         try:
@@ -67,7 +72,10 @@ class CatchUp:
             await self._store.pause()
 
     async def _ask_for_overlaid(self) -> None:
-        """An image that a pending write hides is not in the table of numbers."""
+        """Drop the images with an overlay row that the registry no longer reports as live.
+
+        They need their own check, because an image that a pending write hides is missing from the table `numbers`.
+        """
         store = self._store
         after = b""
         while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):

@@ -25,7 +25,7 @@ _OF_RECORD = (
 
 
 def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
-    """The fields of the command `offer_copy`."""
+    """Build the fields of the command `offer_copy`, which registers this zone's copy of the image again."""
     fields: Mapping[str, Any] = image
     copy = {name: fields[name] for name in ("number", "listed_in", "backup_of", "ownerless") if name in fields}
     if zone in replicas.of(image):
@@ -35,7 +35,9 @@ def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
 
 
 def from_status(copy: CopyRef, status: Mapping[str, Any], zone: str) -> CopyStanding:
-    """The standing of a copy as far as the deletion status tells it, which is all that release 0.3.0 reports."""
+    """Derive the registry's view of a copy from its image's deletion status, which is all that release 0.3.0
+    reports.
+    """
     return {
         "standing": "last" if zone in status.get("last_in", ()) else status["fate"],
         "number": None if status["fate"] == "unknown" else copy.get("number"),

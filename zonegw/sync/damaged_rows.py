@@ -1,12 +1,13 @@
-"""Damaged rows of the tables that all tasks share: whoever finds one fails once, and the row is out of the way after.
+"""Handles corrupt rows in the tables that all tasks share. The first reader fails, and the row is then treated by
+table:
 
-- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until it is
-  fetched again, which begins at once. Its queued writes stay, and so do its data: as orphans, if another zone has
-  deleted it meanwhile. It counts twice for its project until the end of the `repair`.
-- `usage`: the sums of the project begin at 0, until they are counted again.
-- `retained`: the row goes to the quarantine.
-- `meta`: the row stays, and what needs it goes on failing with its name. A guess at the session or the ID blocks could
-  apply a write twice or issue a number again.
+- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine lists the image until it is
+  fetched again, which starts at once. Its queued writes stay, and so do its data: as orphans, if another zone has
+  deleted it meanwhile. It counts twice for its project until the `repair` ends.
+- `usage`: the project's sums restart at 0, until they are recounted.
+- `retained`: the row is quarantined.
+- `meta`: the row stays, and operations that need it keep failing with an error that names it. Guessing the session or
+  the ID blocks could apply a write twice or issue a number again.
 """
 
 import asyncio
@@ -27,7 +28,10 @@ logger = logging.getLogger(__name__)
 
 
 class DamagedRows:
-    """Gets the store's reports. `fetch` has the registry send the images in quarantine again."""
+    """The handler that removes the corrupt rows which readers of the database report.
+
+    It calls `fetch` to have the affected images fetched from the registry again.
+    """
 
     def __init__(
         self, store: Store, catalogue: Catalogue, queue: WriteQueue, quarantine: Quarantine, fetch: Callable[[], None]
@@ -45,7 +49,9 @@ class DamagedRows:
             asyncio.get_running_loop().call_soon(self._store.when_ready, partial(self.set_aside, row))
 
     def set_aside(self, row: DamagedRow) -> bool:
-        """Take the row out of its table; returns whether it is gone. Call it outside a transaction."""
+        """Remove a corrupt row from its table if that is safe, and return whether it is gone. Call it outside a
+        transaction.
+        """
         if row.table == "meta":
             return False
         if self._store.read().get(row.table, row.key) != row.data:
@@ -69,7 +75,9 @@ class DamagedRows:
         return True
 
     def _show_own_writes(self, txn: Txn, uuid: str, registered: Image | None) -> None:
-        """Build the image's overlay again: one of these writes may have deleted it or made it private."""
+        """Rebuild the image's overlay from its pending and parked writes, which may have deleted it or made it
+        private.
+        """
         parked = [PendingWrite(**row["write"]) for row in self._queue.parked_of(txn, uuid)]
         pending = [write for write in self._queue.pending(txn) if write.uuid == uuid]
         for write in sorted(parked + pending, key=lambda write: write.position):
@@ -77,7 +85,7 @@ class DamagedRows:
             is_parked = self._queue.is_parked(txn, write.position)
             is_registered = patch["kind"] == "create" and registered and overlay.same_create(patch["image"], registered)
             if is_parked and is_registered:
-                continue  # without it, the writes that are parked behind it are not shown either
+                continue  # without the create, the parked writes that depend on it are not shown either
             self._catalogue.add_patch(txn, uuid, patch)
             if is_parked:
                 self._catalogue.park(txn, uuid, write.position)

@@ -1,10 +1,10 @@
-"""Drainer: sends pending writes to the registry, in order and exactly once; keeps the session open and IDs on hand.
+"""Drainer: sends pending writes to the registry, in order and exactly once, and keeps the session and ID pool ready.
 
-Writes are marked as sent durably before they leave, and are sent again unchanged until the registry has answered.
-Several batches of a long queue are in flight; if one fails, all are sent again. A refused write is parked, and so is
-one whose answers can't be understood. If the session is lost, IDs are sealed, all pending writes are parked, and a new
-session begins. A registry in a new epoch first gets the writes that it lacks (`rewind`), once the catalogue is in that
-epoch too.
+Writes are durably marked as sent before they leave, and are resent unchanged until the registry has responded. Several
+batches of a long queue are in flight; if one fails, all are resent. A write is parked if it is refused or its responses
+can't be parsed. If the session is lost, the ID blocks are sealed, all pending writes are parked, and a new session
+starts. A registry in a new epoch first gets the writes that it lacks (`rewind`), once the catalogue is in that epoch
+too.
 """
 
 import asyncio
@@ -56,17 +56,17 @@ from zonegw.sync.parking import PREDECESSOR_REFUSED, has_sent_dependent
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
-# A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
-# round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds, of
-# which each write uses one.
+# A batch costs a request and three local commits, however few writes it has. So a continuously busy zone starts one
+# round of batches per ROUND_S, unless a client waits for the registry. As in a token bucket, a quiet zone saves up to
+# ROUNDS_SAVED_MAX rounds, and each write uses one.
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
-# Refusals of a copy that a restored registry gets before its image or its rule, or after the delete.
+# The codes with which a restored registry refuses a copy that arrives before its image or rule, or after the delete.
 _OF_LOST_IMAGES = ("image_not_found", "image_mismatch", "image_deleted", "home_zone_away")
 
 
 class Link(Protocol):
-    """What draining needs of the uplink."""
+    """The part of the uplink that the drainer uses."""
 
     level: int
     paths: Paths
@@ -80,8 +80,10 @@ class Link(Protocol):
 
 
 class Drainer:
-    """Sends this zone's writes to the registry. `caught_up` says whether everything is drained that was pending
-    when the link last came up."""
+    """The background task that sends this zone's pending writes to the registry.
+
+    `caught_up` is whether all writes are drained that were pending when the link last came up.
+    """
 
     def __init__(
         self,
@@ -112,7 +114,7 @@ class Drainer:
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0
         self._round_to, self._round_at = 0, -math.inf  # the last position of this round, and when that was due
-        self._unreadable = 0, 0  # the position of a write, and how many of its answers could not be understood
+        self._unreadable = 0, 0  # a write's position, and how many of its responses could not be parsed
         self.caught_up = False
         self.last_error: str | None = None
         link.on_link_change(self._link_changed)
@@ -120,15 +122,18 @@ class Drainer:
     # For the use cases.
 
     def available(self) -> bool:
-        """Whether writes that need the registry's answer can be tried."""
+        """Return whether the registry link is up, so that writes which need the registry's response can be tried."""
         return self._link.up
 
     def wake(self) -> None:
-        """Drain now: a write was queued."""
+        """Wake the drain loop, for example because a write was queued."""
         self._wake.set()
 
     def may_enter(self, epoch: int) -> bool:
-        """Whether the catalogue may enter `epoch`. The session must enter first; if it has not, it is made to."""
+        """Return whether the catalogue may switch to the registry's `epoch`, which the session must do first.
+
+        If the session has not switched yet, this triggers a new handshake.
+        """
         if self._sessions.has_entered(epoch):
             return True
         self._sessions.reopen()
@@ -136,12 +141,17 @@ class Drainer:
         return False
 
     def entered_at(self) -> Position | None:
-        """The catalogue must have everything up to there, where the registry has writes that are not sent again."""
+        """Return the registry's position at the session's first handshake in its epoch; None before any handshake.
+
+        A bootstrap must reach at least this position, because the writes up to it are not sent again.
+        """
         return self._sessions.entered_at()
 
     async def verdict(self, position: int, wait_s: float) -> None:
-        """Wait for the registry's answer to a write. Raises the registry's refusal; the write is then dropped, unless
-        later writes depend on it. Raises OutcomeUnknown after `wait_s`."""
+        """Wait until the registry has applied the queued write at `position`, or raise its refusal.
+
+        A refused write is dropped, unless later writes depend on it. Raises OutcomeUnknown after `wait_s`.
+        """
         read = self._store.read()
         if (row := self._queue.parked_at(read, position)) is not None:
             raise _refusal(row["reason"])
@@ -169,14 +179,14 @@ class Drainer:
     # The loop.
 
     def _link_changed(self, up: bool) -> None:
-        """A new connection starts with the handshake."""
+        """Require a new handshake and reset `caught_up` when the registry link comes up or goes down."""
         self._catch_up_to = self._queue.highest_position(self._store.committed())
         self.caught_up = False
         self._sessions.reopen()
         self._wake.set()
 
     async def run(self) -> None:
-        """Drain the queue whenever it has writes; never returns."""
+        """Drain the queue whenever it has writes, with backoff after failures. Runs until cancelled."""
         backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
         while True:
             await self._gather()
@@ -203,7 +213,10 @@ class Drainer:
                     raise
 
     async def _gather(self) -> None:
-        """If all writes of this round are sent and there are newer ones, wait until the next round is due."""
+        """Delay new writes until the next round of sending is due, so that they share batches (see ROUND_S).
+
+        There is no delay while writes of the current round are pending, or a client waits for the registry.
+        """
         if not self._link.up or (oldest := self._queue.oldest_position(self._store.read()) or 0) <= self._round_to:
             return
         clock = asyncio.get_running_loop().time
@@ -235,7 +248,7 @@ class Drainer:
             pass
 
     async def _step(self) -> bool:
-        """Do the handshake, get IDs, send batches until none is in flight; returns whether there may be more to send.
+        """Open the session and send batches until none is in flight. Return whether there may be more to send.
 
         Base versions are compared with the catalogue's, so nothing is sent before the catalogue has entered the epoch.
         """
@@ -259,7 +272,7 @@ class Drainer:
         return has_sent
 
     async def _go_on(self, session: Session) -> None:
-        """Between two answers, do what is otherwise done between two steps."""
+        """Keep the pipeline going between two responses: prune, park, refill the ID pool, and send more batches."""
         self.last_error = None
         self._prune()
         await self._park()
@@ -268,13 +281,13 @@ class Drainer:
         await self._check_caught_up()
 
     async def _park(self) -> None:
-        """Continue with writes that are still to be parked, and answer clients that wait for them."""
+        """Run the outstanding parking jobs, and notify the clients that wait for the parked writes."""
         while (parked := self._sessions.parking.step()) is not None:
             self._answer_parked(parked)
             await self._store.durable()
 
     def _lose_session(self, reason: str) -> None:
-        """Have all pending writes parked."""
+        """Replace the lost session by a new one, and schedule all pending writes for parking."""
         self._sessions.lose(reason)
         self.last_error = reason
 
@@ -287,7 +300,7 @@ class Drainer:
             await asyncio.sleep(0)
 
     async def _next_batch(self, session: Session) -> Batch:
-        """Writes that were sent and not answered, else new ones, durably marked as sent."""
+        """Return the next batch to send, durably marked as sent. Writes that must be resent come before new writes."""
         batch = self._batches.pick(self._store.read(), session, self._in_flight.batches, self._in_flight.size.rows)
         if not batch.writes:
             return batch
@@ -300,19 +313,22 @@ class Drainer:
         return batch
 
     def _may_be_followed(self, write: PendingWrite) -> bool:
-        """Whether a refusal of this write would park the later writes of its image, so that they may depend on it."""
+        """Return whether later writes to the same image may be sent before the response to `write` arrives.
+
+        That requires an update whose refusal would park those later writes anyway.
+        """
         command = write.command
         if self._link.level < NEWER["update_image.follows"] or command["op"] != "update_image":
             return False
         return not (write.position in self._verdicts or command.get("late_hashes") or _only_adds_copy(write))
 
     async def _take_answer(self, session: Session) -> None:
-        """Wait for the answer to the oldest batch in flight, and apply it."""
+        """Wait for the response to the oldest batch in flight, and apply it."""
         batch = self._in_flight.batches[0]
         writes = batch.writes
         try:
             results = await refusing_fence(self._in_flight.take())
-        except RegistryFull:  # deletes make room, so they must not wait for what follows them
+        except RegistryFull:  # deletes free space, so they must not wait for the writes after them
             deletes = list(takewhile(lambda write: write.command["op"] == "delete_image", writes))
             if not 0 < len(deletes) < len(writes):
                 raise
@@ -339,10 +355,11 @@ class Drainer:
     async def _set_aside(
         self, session: Session, write: PendingWrite, problem: RegistryRefused | AnswerUnreadable
     ) -> None:
-        """Park a write that the registry rejects as malformed, or one whose answers can't be understood.
+        """Park a write that the registry rejects as malformed, or whose responses can't be parsed.
 
-        An attempt may have been applied and its answer lost, so the handshake decides, not the refusal. The write is
-        sent for its result `unreadable_answers_max` times. If it was not applied, later writes get new sequences.
+        An earlier attempt may have been applied and its response lost, so a handshake determines the outcome, not the
+        refusal. To get its result, the write is sent up to `unreadable_answers_max` times. If it was not applied, later
+        writes get new sequences.
         """
         self._in_flight.abandon()
         epoch = session.epoch
@@ -367,7 +384,9 @@ class Drainer:
         self._answer_parked(followers)
 
     def _count_unreadable(self, write: PendingWrite, problem: Exception) -> None:
-        """Raises RegistryAway while the write is to be sent again."""
+        """Count an unparsable response to the write. Below `unreadable_answers_max`, raise RegistryAway to have it
+        resent.
+        """
         position, tries = self._unreadable
         tries = tries + 1 if position == write.position else 1
         self._unreadable = write.position, tries
@@ -375,8 +394,11 @@ class Drainer:
             raise RegistryAway(f"the answer to position {write.position} can't be understood: {problem}")
 
     async def _settle(self, session: Session, batch: list[PendingWrite], results: list[OperationResult]) -> None:
-        """Apply the registry's results in order, in transactions with the overlay. Clients are served in between. If
-        the process ends in the middle, the remaining writes are sent again and get the same results."""
+        """Apply the registry's results for a batch to the queue and the overlay, in order.
+
+        Clients are served between the transactions. If the process ends midway, the remaining writes are sent again and
+        get the same results.
+        """
         applied: list[tuple[PendingWrite, Applied]] = []
         for write, result in zip_longest(batch, results[: len(batch)]):
             is_result = registry_images.is_result(result)
@@ -415,7 +437,7 @@ class Drainer:
                 if not concerns_record(error):
                     raise
                 session.acked_sequence, session.acked_hash = before
-                for one in some:  # the feed brings their images, and sets aside the one that is at fault
+                for one in some:  # the feed delivers their images, and quarantines the faulty image
                     with self._store.transaction() as txn:
                         self._acked(txn, session, [one])
             for write, _ in some:
@@ -450,8 +472,10 @@ class Drainer:
         self._acks.inc(len(applied))
 
     def _refused(self, txn: Txn, session: Session, write: PendingWrite, error: Refusal) -> list[PendingWrite] | None:
-        """Returns the writes that were parked because they depend on this one; None if the refusal shows that the
-        write is done already."""
+        """Park or drop a write that the registry refused, and return the dependent writes that were parked with it.
+
+        Returns None if the refusal shows that the write has already taken effect.
+        """
         reason = cast("Refusal", {name: value for name, value in error.items() if name != "image"})
         if write.command["op"] == "delete_image" and error["code"] == "image_deleted":
             self._queue.refuse(txn, session, write)
@@ -474,11 +498,12 @@ class Drainer:
         parked: list[PendingWrite] = []
         if error["code"] == PREDECESSOR_REFUSED:
             _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
-        # No client's writes. Hashes are computed again if they are still missing.
+        # No client needs these writes to be parked. Hashes are computed again if they are still missing.
         elif write.command.get("late_hashes") or self._is_retained_copy(txn, write, error):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
-        # A client whose time is up was promised that the write is parked.
+        # Drop the write only if its client still waits: after a timeout, the client was promised that it would be
+        # parked.
         elif waiting is not None and not waiting.done() and not self._has_followers(txn, write):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
@@ -496,28 +521,33 @@ class Drainer:
         return parked
 
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
-        """Whether the refused write only adds a copy that the ledger registers when the registry can take it."""
+        """Return whether the refused write only adds a copy that the ledger takes over, to register it again later."""
         command = write.command
         if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _OF_LOST_IMAGES:
             return False
         return self._data.copy_refused(txn, write.uuid, command["add_locations"])
 
     def _very_image(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
-        """The registered image with the UUID of a refused create, if this very create made it: the write was applied
-        earlier, and the answer was lost with the session."""
+        """Return the registered image if a create was refused with `uuid_taken` because that same create had produced
+        it.
+
+        This happens if the response to an earlier attempt was lost with the session. Otherwise return None.
+        """
         registered = self._catalogue.registered(txn, write.uuid)
         if error["code"] != "uuid_taken" or registered is None or write.command["op"] != "create_image":
             return None
         return registered if overlay.same_create(overlay.initial(write.command), registered) else None
 
     def _has_followers(self, txn: Txn, write: PendingWrite) -> bool:
-        """Whether later acknowledged writes need the image that `write` creates, or were sent as its dependents."""
+        """Return whether later writes depend on `write`: they need the image that it creates, or were sent as its
+        dependents.
+        """
         if write.command["op"] == "create_image":
             return bool(self._catalogue.pending_positions(txn, write.uuid, write.position, 1))
         return has_sent_dependent(txn, self._queue, self._catalogue, write)
 
     def _answer(self, write: PendingWrite, refusal: GatewayError | None) -> None:
-        """Answer the client that waits for this write, if one does."""
+        """Pass success, or the error `refusal`, to the client that waits for this write, if there is one."""
         future = self._verdicts.get(write.position)
         if future is None or future.done():
             return
@@ -543,7 +573,10 @@ class Drainer:
 
 
 def _only_adds_copy(write: PendingWrite) -> bool:
-    """Whether the write registers a copy that the gateway made, or a user's copy after a restore or a lost session."""
+    """Return whether the write is an update that adds locations and sets no attribute, and is no fresh user request.
+
+    That is, the gateway itself made the copy, or the write is being resent after a restore or a lost session.
+    """
     command = write.command
     is_own = (command["actor"].get("user"), command["actor"].get("project")) == ("zonegw", "")
     if command["op"] != "update_image" or not (is_own or write.reoffered):
@@ -557,7 +590,7 @@ def _ack(ok: Applied) -> Ack:
 
 
 def _came_early(results: list[OperationResult]) -> bool:
-    """Whether the batch has overtaken the one before it."""
+    """Return whether the registry rejected a batch with `sequence_gap`, because it overtook the previous batch."""
     return any(
         registry_images.is_result(one) and "error" in one and one["error"]["code"] == "sequence_gap"
         for one in results[:1]
@@ -565,7 +598,7 @@ def _came_early(results: list[OperationResult]) -> bool:
 
 
 def _refusal(error: Refusal) -> GatewayError:
-    """The registry's refusal as the error that the client gets."""
+    """Convert the registry's refusal into the error that the client gets."""
     code = error["code"]
     message = error["message"]
     if code in ("image_not_found", "image_deleted"):
@@ -580,7 +613,9 @@ def _refusal(error: Refusal) -> GatewayError:
 
 
 def _log_parked(write: PendingWrite, reason: Refusal) -> None:
-    """The zone has acknowledged the request: this is the line that says what became of it."""
+    """Log that a write was parked, with its request ID, so that the outcome of the acknowledged request can be
+    traced.
+    """
     actor: Mapping[str, object] = write.command["actor"]
     fields = {name: actor.get(name) for name in ("request_id", "user", "project")}
     fields |= {"image": write.uuid, "position": write.position, "code": reason["code"], "reason": reason["message"]}

@@ -1,7 +1,7 @@
 """Feed consumer: keeps the catalogue a copy of the registry's metadata, and measures the staleness of that copy.
 
-Staleness starts at the time when the gateway sent the newest heartbeat whose answer the catalogue has caught up with,
-plus the staleness that the registry itself reported. A slow answer makes the value too high, never too low.
+Staleness is the time since the gateway sent the newest heartbeat whose response the catalogue has caught up with, plus
+the staleness that the registry itself reported. A slow response makes the value too high, never too low.
 """
 
 import asyncio
@@ -41,7 +41,9 @@ logger = logging.getLogger(__name__)
 
 
 class Session(Protocol):
-    """The session with the registry. It enters a new epoch before the catalogue does."""
+    """The part of the drainer that the feed consumer uses, so that the session enters a new epoch before the
+    catalogue.
+    """
 
     def may_enter(self, epoch: int) -> bool: ...
 
@@ -93,23 +95,28 @@ class FeedConsumer:
         self.resyncs = 0
         self._moved = asyncio.Event()
         self._backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
-        self._idle: IdleTimeout | None = None  # of the wait for a message, once the feed has caught up
+        self._idle: IdleTimeout | None = None  # the timeout for the next message, once the feed has caught up
         self._heard = asyncio.Event()
         source.on_position(self._confirm)
         source.on_position(lambda _position, _age_s: self._heard.set())
         learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
-        """Upper bound of the catalogue's age in seconds; None if the catalogue was never known to be complete."""
+        """Return an upper bound of the catalogue's staleness in seconds; None if it was never known to be complete."""
         return self._last_contact.age_s() if self._state.complete_to is None else self.measured_staleness_s()
 
     def measured_staleness_s(self) -> float | None:
-        """The same without the wall clock: None until the first heartbeat since the start is caught up with."""
+        """Return the catalogue's staleness in seconds as measured since the start, without relying on the wall clock.
+
+        Returns None until the catalogue has caught up with the first heartbeat.
+        """
         return None if self._state.complete_to is None else self._clock() - self._state.complete_to
 
     def _confirm(self, position: Position, age_s: float) -> None:
-        """The catalogue has everything that was written up to `age_s` ago once it has reached `position`. Only answers
-        to heartbeats prove that: a message of the feed may have been delayed for any time."""
+        """Record a heartbeat's result: once the catalogue reaches `position`, it has all writes older than `age_s`.
+
+        Only heartbeat responses prove that, since a changefeed message may have been delayed for any time.
+        """
         if self._history.is_doubtful:
             return
         if len(self._confirmations) < self._limits.confirmations_max:
@@ -145,7 +152,7 @@ class FeedConsumer:
         return self._source.paths.extend_deadline(self._limits.feed_silence_max_s + 2 * self._source.slack_s)
 
     def position_moved(self) -> None:
-        """Readers see a newer position, because it is committed."""
+        """Wake the waiting tasks and update the staleness after a newer feed position was committed."""
         self._wake_waiters()
         self._settle_confirmations()
 
@@ -154,7 +161,7 @@ class FeedConsumer:
         self._moved = asyncio.Event()
 
     def retry_set_aside(self) -> None:
-        """Process images again that were set aside; have the registry send those of which nothing was kept."""
+        """Process the quarantined images again, and schedule a fetch of those whose records were not kept."""
         self._intake.retry()
         if self._intake.quarantine.dropped(self._store.read()):
             self.resync_soon()
@@ -162,15 +169,17 @@ class FeedConsumer:
             self.fetch_lost_soon()
 
     def fetch_lost_soon(self) -> None:
-        """Have the registry send the images that the quarantine names and lacks; all, if it had no room for a name."""
+        """Schedule a fetch of the quarantined images whose records were not kept, or a resync if the quarantine
+        overflowed.
+        """
         self._has_lost = True
 
     def resync_soon(self) -> None:
-        """Have the registry send all images again."""
+        """Schedule a full resync, in which all images are read from the registry again."""
         self._resync = True
 
     async def run(self) -> None:
-        """Follow the changefeed; never returns."""
+        """Follow the changefeed, reconnecting or resyncing after failures. Runs until cancelled."""
         self.retry_set_aside()
         while True:
             try:
@@ -188,7 +197,9 @@ class FeedConsumer:
             await asyncio.sleep(self._backoff.next_s())
 
     async def remove_copied_files(self) -> None:
-        """At any gateway of a group: remove the files of a bulk copy once the catalogue is complete; never returns."""
+        """Delete the files of a bulk copy once the catalogue is complete, then idle. Runs at every gateway of a
+        group.
+        """
         await self.reached((0, 1))
         await self._copy.remove_files()
         await asyncio.Event().wait()
@@ -208,7 +219,7 @@ class FeedConsumer:
             self._has_gap = False
         read = self._store.read()
         if self._resync or self._catalogue.position(read) is None or self._tenants.needs_bootstrap(read):
-            self._resync = False  # before, since the bootstrap may have passed an image that is asked for meanwhile
+            self._resync = False  # reset first: an image that the bootstrap has passed may need another resync
             try:
                 await self._bootstrap()
             except BaseException:
@@ -217,7 +228,7 @@ class FeedConsumer:
                 raise
 
     async def _wait_to_resume(self, error: Exception) -> None:
-        """Pause after a failed page of images, so that the read goes on there and keeps the earlier pages.
+        """Wait after a page of images has failed, so that the read can retry that page and keep the earlier pages.
 
         Raises RegistryAway if the registry that responds afterwards may have another history.
         """
@@ -232,7 +243,11 @@ class FeedConsumer:
         await self._history.settle()
 
     async def _fetch_lost(self) -> None:
-        """The images are from the catalogue's position or later, and the changefeed is closed: as in a bootstrap."""
+        """Fetch the quarantined images whose records were not kept, or schedule a resync if the quarantine overflowed.
+
+        As in a bootstrap, no change is missed: the changefeed is closed, and the images are from the catalogue's
+        position or later.
+        """
         self._has_lost, read = False, self._store.read()
         self._resync |= self._intake.quarantine.dropped(read) > 0
         if self._resync or (position := self._catalogue.position(read)) is None:
@@ -258,7 +273,7 @@ class FeedConsumer:
             self._idle.expire()
 
     async def _consume(self) -> bool:
-        """Follow the feed; returns whether it was closed to learn projects."""
+        """Complete the catalogue and follow the changefeed. Return True if the feed was closed to load new projects."""
         await self._history.settle()
         self._learning.decide()
         await self._make_complete()
@@ -308,7 +323,9 @@ class FeedConsumer:
         return False
 
     def _begin_fill(self) -> Tenants | None:
-        """The tenant set that the catalogue holds, if images of more tenants are to be added."""
+        """Start a back-fill if tenants were added to the configuration, and return the previous tenant set; else
+        None.
+        """
         widened_from = self._tenants.widened_from(self._store.read())
         if widened_from is not None:
             with self._store.transaction(reserved=True) as txn:
@@ -316,7 +333,9 @@ class FeedConsumer:
         return widened_from
 
     def _fill(self, message: FeedMessage) -> bool:
-        """Add one image of the new tenants; returns whether more follow."""
+        """Store one back-filled image of the added tenants, or record the back-fill's end. Return whether it
+        continues.
+        """
         if message["type"] == "image":
             self._intake.images([message["image"]], message["position"][1])
             return True
@@ -326,7 +345,10 @@ class FeedConsumer:
         return False
 
     def _take(self, message: FeedMessage) -> None:
-        """Apply one message of the feed in one transaction with the position."""
+        """Handle a changefeed message: apply it if it is new, and mark the catalogue as current on a heartbeat.
+
+        Raises FeedGone if the message is from another epoch.
+        """
         self._history.check()
         position = self._catalogue.position(self._store.read())
         if position is not None and message["position"][0] != position[0]:
@@ -340,7 +362,7 @@ class FeedConsumer:
             self._backoff.reset()
 
     def _apply(self, message: FeedMessage) -> None:
-        """Apply a message in one transaction with the position."""
+        """Apply a changefeed message, and advance the feed position in the same transaction."""
         advance = partial(self._advance, position=message["position"])
         if message["type"] == "change" and message["kind"] == "image":
             self._intake.change(message, advance)
@@ -360,13 +382,17 @@ class FeedConsumer:
         txn.after_commit(self.position_moved)
 
     def _missing(self, txn: Txn, images: list[Image]) -> None:
-        """These images no longer belong to the configured tenants. One with own pending writes stays until the feed has
-        caught up with them."""
+        """Report to the data lifecycle that these images were dropped because they left the configured tenants.
+
+        An image with pending writes of this zone is dropped only once the feed has caught up with them.
+        """
         for image in images:
             self._data.image_missing(txn, image)
 
     async def _bootstrap(self) -> None:
-        """Copy every image, merged by version; then drop those that the registry no longer has."""
+        """Read the zone's images from the registry and merge them by version; then drop the images that it didn't
+        send.
+        """
         with self._store.transaction() as txn:
             self._catalogue.begin_bootstrap(txn)
             self._tenants.begin(txn)
@@ -392,7 +418,9 @@ class FeedConsumer:
         return await self._enter(start, set_aside)
 
     async def _copied(self, start: Position, images: int) -> bool:
-        """Make a bulk copy, if that suits so many images."""
+        """Fill the catalogue by a bulk copy if it is empty and the registry has many images. Return whether that was
+        done.
+        """
         if not self._copy.suits(images):
             return False
         self._check_start(start)
@@ -403,7 +431,10 @@ class FeedConsumer:
         return True
 
     async def _enter(self, start: Position, set_aside: dict[bytes, int]) -> None:
-        """The catalogue has the registry's images as of `start` or later, and no others."""
+        """Finish a bootstrap or resync: clean up the overlay and the quarantine, and set the feed position to `start`.
+
+        The catalogue must have the registry's images as of `start` or later, and no others.
+        """
         await self._piecewise(self._miss_acked)
         await self._piecewise(partial(self._catalogue.settle_overlay, revision=start[1]))
         with self._store.transaction() as txn:
@@ -431,7 +462,10 @@ class FeedConsumer:
             await self._piecewise(self._catalogue.forget_epoch)
 
     def _check_start(self, start: Position) -> None:
-        """Refuse a peer that lags behind: this zone's writes would be compared with its images, and conflict."""
+        """Raise RegistryAway if a bootstrap's `start` is older than a position that this zone already knows.
+
+        This zone's writes would be compared with the images of the lagging peer, and would conflict.
+        """
         for known in (self._catalogue.position(self._store.read()), self._session.entered_at()):
             if known is not None and known[0] == start[0] and start < known:
                 raise RegistryAway(f"the registry's peer is at {start}, and this zone knows changes up to {known}")

@@ -1,4 +1,6 @@
-"""At any gateway of a zone that learns its projects: asks the leader for projects, and waits for their images."""
+"""Lets any gateway of a zone with `registry.learn_tenants` have the leader load a project's images, and wait for
+them.
+"""
 
 import asyncio
 from collections.abc import Iterable
@@ -12,18 +14,21 @@ from zonegw.database.store import Store
 from zonegw.errors import Degraded, GatewayError, NotLeader, OutcomeUnknown, Unavailable
 from zonegw.sync.learning import FindOwners, LearnProjects, OwnsNothing
 
-# Enough for some hundred thousand images. Clients and balancers hardly wait longer.
+# The longest wait for a project: enough for some hundred thousand images. Clients and balancers hardly wait longer.
 _WAIT_MAX_S = 120.0
 _LOOK_MIN_S = 0.02
 _LOOK_MAX_S = 0.25
-# Then the leader is asked again whether the link is still up.
+# After this many polls, the request to the leader is repeated, to check that the link is still up.
 _LOOKS = 8
-# A read must not hang with the disk.
+# The timeout of `note`: a read must not hang when the disk does.
 _NOTE_MAX_S = 1.0
 
 
 class HeldProjects:
-    """`take` takes a step on this gateway's `store`, and `ask` has the present leader take it."""
+    """The interface through which requests make sure that a catalogue with `registry.learn_tenants` holds a project.
+
+    `take` runs a step on this gateway's `store`, and `ask` sends a step to the current leader.
+    """
 
     def __init__(self, store: Store, take: Ask, ask: Ask) -> None:
         self._store = store
@@ -31,7 +36,10 @@ class HeldProjects:
         self._ask = ask
 
     async def note(self, project: str) -> None:
-        """Have the project learnt, without waiting for its images. If that fails, its next request tries again."""
+        """Request that the project's images be loaded, without waiting for them.
+
+        A failure is ignored: the project's next request tries again.
+        """
         if self._lacking([project]) and not learnt.is_asked_for(self._store.committed(), project):
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(_NOTE_MAX_S):
@@ -56,11 +64,14 @@ class HeldProjects:
             await asyncio.sleep(backoff.next_s())
 
     async def require_owners(self, images: list[str | int]) -> None:
-        """The same for the owners of these images, which are named by UUID or number."""
+        """Wait until readers see all images of the projects that own `images`, which are given by UUID or number."""
         await self.require(await self._step(FindOwners(images)))
 
     async def require_owned(self, project: str) -> None:
-        """The same for the images that a project owns. A name without any may be mistyped, and is not learnt."""
+        """Wait until readers see all images that the project owns.
+
+        A project that owns no image is not added to the catalogue, because its ID may be mistyped.
+        """
         if self._lacking([project]) and not await self._step(OwnsNothing(project)):
             await self.require([project])
 

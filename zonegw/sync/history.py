@@ -1,9 +1,9 @@
-"""Whether the registry still has everything that this zone has seen of it.
+"""Detects a registry that has lost changes which this zone has already seen.
 
-If the disks of all its peers were put back to an older state without a new epoch, it lacks acknowledged writes, and
-gives their revisions to other changes. This zone then exchanges nothing with it until a new epoch begins, not even
-after the registry has as many changes as before. The same holds for a cluster with another ID, which declared peers
-found when all of their disks are empty.
+If the disks of all its peers were rolled back without a new epoch, the registry lacks acknowledged writes, and reuses
+their revisions for other changes. This zone then exchanges nothing with it until a new epoch begins, even after the
+registry has reached its former revision. The same holds for a cluster with another ID, which peers with static
+membership bootstrap when all their disks are empty.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CLUSTER_KEY = b"history_cluster"
 
 
 class Link(Protocol):
-    """What the history needs of the uplink."""
+    """The part of the uplink that `History` uses."""
 
     cluster_id: str | None
 
@@ -37,7 +37,7 @@ class Link(Protocol):
 
 
 class History:
-    """Compares the registry's position with that of the catalogue."""
+    """The detector of a rolled-back or replaced registry. It compares the registry's position with the catalogue's."""
 
     def __init__(
         self, store: Store, catalogue: Catalogue, link: Link, *, clock: Callable[[], float] = time.monotonic
@@ -54,12 +54,17 @@ class History:
         self._stranger: str | None = None
 
     def position(self) -> Position | None:
-        """Up to where this zone has seen the registry's changes."""
+        """Return the position up to which this zone has committed the registry's changes; None before the first
+        bootstrap.
+        """
         return self._catalogue.position(self._store.committed())
 
     def compare(self, position: Position, age_s: float) -> None:
-        """At `position` the registry has everything that was written up to `age_s` ago, by the clocks of its leader. If
-        those stood still, it may have been deposed: so this raises a doubt only."""
+        """Check a heartbeat's result for signs that the registry was rolled back or replaced.
+
+        At `position` the registry had all writes older than `age_s`, by its leader's clocks. If those stood still, the
+        leader may have been deposed. So a position that is too old is only a suspicion, which `settle` verifies.
+        """
         if self._is_stranger(position[0]):
             return
         seen, at = self._seen
@@ -73,7 +78,9 @@ class History:
                 self._seen = self.position(), self._clock()
 
     def _is_stranger(self, epoch: int) -> bool:
-        """Whether the cluster that has answered is another one than before. In a later epoch it may be."""
+        """Return whether the responding registry has another cluster ID than before. A later epoch's ID is adopted
+        instead.
+        """
         known = self._cluster
         found = self._link.cluster_id
         if found is not None and (known is None or epoch > known[0]):
@@ -88,8 +95,10 @@ class History:
         return self._stranger is not None
 
     async def settle(self) -> None:
-        """End a doubt by a question that a majority of the voters confirms. Raises RegistryAway if the registry lacks
-        changes that this zone has seen."""
+        """Verify a suspected rollback of the registry with a read that a quorum confirms.
+
+        Raises RegistryAway if the registry lacks changes that this zone has seen, or is another cluster.
+        """
         if (doubted := self._doubted) is not None and self._lost is None and self._stranger is None:
             if _is_older(await self._link.confirmed_position(), doubted):
                 self.lose()
@@ -97,18 +106,22 @@ class History:
         self.check()
 
     def lose(self) -> None:
-        """The registry lacks what it had acknowledged."""
+        """Record and log that the registry has lost acknowledged changes. This stops synchronisation until a new
+        epoch.
+        """
         seen = self.position() or (0, 0)
         self._record(seen)
         logger.error("the registry lacks changes up to %s that this zone has seen: %s", seen, _ADVICE)
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether the registry's answers may be about another history."""
+        """Whether the registry is known or suspected to be rolled back, or is another cluster."""
         return (self._stranger or self._lost or self._doubted) is not None
 
     def check(self) -> None:
-        """Raises RegistryAway if the registry lacks changes that this zone has seen, or may lack some."""
+        """Raise RegistryAway if the registry is another cluster, or lacks or may lack changes that this zone has
+        seen.
+        """
         self.check_cluster()
         if self._lost is not None:
             raise RegistryAway(f"the registry lacks changes up to {self._lost} that this zone has seen: {_ADVICE}")
@@ -116,14 +129,17 @@ class History:
             raise RegistryAway(f"the registry may lack changes up to {self._doubted} that this zone has seen")
 
     def check_cluster(self) -> None:
-        """Raises RegistryAway if the registry is another cluster."""
+        """Raise RegistryAway if the registry's cluster ID is not the ID that this zone has recorded."""
         if self._stranger is not None:
             raise RegistryAway(self._stranger)
 
     @staticmethod
     def check_leader(seen: Position | None, position: Position | None) -> None:
-        """The same before a handshake: the leader must be at `position` after this zone has `seen` a position. None: it
-        can't tell yet."""
+        """Raise RegistryAway if the leader's `position` is behind the position that this zone has `seen`, or is
+        unknown.
+
+        Call this before a handshake. A zone that has seen nothing accepts any leader.
+        """
         if seen is not None and position is None:
             raise RegistryAway("the registry's new leader can't tell yet whether it has everything")
         if seen is not None and position is not None and _is_older(position, seen):

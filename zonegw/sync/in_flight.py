@@ -1,7 +1,7 @@
-"""The batches that are on their way to the registry. Their answers are taken in order.
+"""Tracks the batches of writes that are in flight to the registry, whose responses are processed in order.
 
-Batches share the link. So after several have failed, one goes alone: on a link that is up only briefly, it may get
-through.
+Batches share the link. So after several have failed, the next is sent alone: on a link that is up only briefly, a
+single batch may get through.
 """
 
 import asyncio
@@ -15,14 +15,17 @@ from zonegw.errors import RegistryAway
 from zonegw.records import OperationResult, SessionOperation
 from zonegw.sync.batches import Batch
 
-# Gateway, link, leader and followers then all have work at the same time.
+# With this many batches in flight, the gateway, the link, the leader and the followers all have work at the same time.
 BATCHES_MAX = 4
 
 Send = Callable[[str, list[SessionOperation]], Awaitable[list[OperationResult]]]
 
 
 class InFlight:
-    """`batches` are those whose answers were not taken yet, the oldest first. `size` is that of the next one."""
+    """The pipeline of write batches that were sent to the registry and whose responses are not processed yet.
+
+    `batches` lists them, oldest first. `size` is the adaptive size of the next batch.
+    """
 
     def __init__(self, limits: Limits, paths: Paths) -> None:
         self.size = BatchSize(limits.session_window, paths)
@@ -32,12 +35,14 @@ class InFlight:
         self._allowed = BATCHES_MAX
 
     def has_room(self, window: int) -> bool:
-        """Whether to send another batch to a registry that keeps `window` results."""
+        """Return whether another batch may be sent now to a registry that remembers the last `window` results."""
         most = min(self._allowed, (window - 1) // self._limits.session_window)
         return not self.batches or (self.batches[-1].is_full and len(self.batches) < most)
 
     def add(self, send: Send, session: str, batch: Batch) -> None:
-        """Send the batch. All answers that were taken must be on the disk: the registry may forget them now."""
+        """Start sending the batch. All responses processed so far must be durable, since the registry may now forget
+        them.
+        """
         self.batches.append(batch)
         self._requests.append(asyncio.create_task(self._request(send, session, batch)))
 
@@ -60,7 +65,9 @@ class InFlight:
         return results
 
     async def take(self) -> list[OperationResult]:
-        """The results of the oldest batch. Raises what its request does."""
+        """Wait for the oldest batch in flight, remove it and return its results. If its request failed, raise that
+        error.
+        """
         results = await self._requests[0]
         if isinstance(results, Exception):
             if isinstance(results, RegistryAway) and len(self.batches[0].writes) > 1:
@@ -71,7 +78,7 @@ class InFlight:
         return results
 
     def abandon(self) -> None:
-        """End all requests, whose batches may still be applied. Their writes stay marked as sent."""
+        """Cancel all requests in flight. The registry may still apply their writes, which stay marked as sent."""
         if len(self.batches) > 1:
             self._allowed = 1
         self.batches.clear()

@@ -1,6 +1,6 @@
-"""Intake: brings images from the registry into the catalogue, and sets aside those that this gateway can't process.
+"""Intake: stores images from the registry in the catalogue, and quarantines those that this gateway can't process.
 
-Of an image whose new version is set aside, its last good version stays, with the rights of the new one
+If an image's new version is quarantined, its last good version stays, with the access rights of the new version
 (`registry_images.restricted`). The next version that can be processed replaces both.
 """
 
@@ -23,7 +23,9 @@ Step = Callable[[Txn], None]
 
 
 class DataLifecycle(Protocol):
-    """What happens to image data when metadata change: see `zonegw.copies.lifecycle`."""
+    """The hooks that keep image data in step with changes of the metadata. `zonegw.copies.lifecycle` implements
+    them.
+    """
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None: ...
 
@@ -51,7 +53,9 @@ class DataLifecycle(Protocol):
 
 
 class Intake:
-    """Takes images one by one, each in a transaction of its own."""
+    """The writer of the registry's images and changes into the catalogue. It quarantines those that can't be
+    processed.
+    """
 
     def __init__(
         self, store: Store, catalogue: Catalogue, data: DataLifecycle, quarantine: Quarantine, limits: Limits
@@ -63,7 +67,9 @@ class Intake:
         self._limits = limits
 
     def change(self, change: ImageChange, then: Step) -> None:
-        """Apply a change of the feed; `then` records in the same transaction that it was taken."""
+        """Apply or quarantine an image change. `then` runs in the same transaction, for example to advance the feed
+        position.
+        """
 
         def restrict(txn: Txn) -> None:
             if (image := self._restricted(txn, change["uuid"], change["image"], change["position"][1])) is not None:
@@ -86,7 +92,9 @@ class Intake:
                 self.change(change, taken(change))
 
     def answer(self, txn: Txn, change: ImageChange, acked: int) -> None:
-        """Apply a checked change together with the ack of the pending write at position `acked`, which has made it."""
+        """Apply a validated change from a write's response, and acknowledge that pending write, at queue position
+        `acked`.
+        """
         if change.get("deleted"):
             self._catalogue.acknowledge(txn, change["uuid"], acked, change["revision"], change["version"])
             self._apply(txn, change)
@@ -94,7 +102,11 @@ class Intake:
             self._apply(txn, change, acked)
 
     def gone(self, message: ImageGone, missing: Callable[[Txn, list[Image]], None], then: Step) -> None:
-        """An image no longer belongs to the configured tenants; `missing` gets it if it can be dropped now."""
+        """Drop an image that has left the configured tenants, and pass it to `missing`, unless pending writes still
+        hold it.
+
+        `then` runs in the same transaction.
+        """
         uuid = message["uuid"]
 
         def leave(txn: Txn) -> None:
@@ -103,8 +115,10 @@ class Intake:
         self._take(uuid, message, leave, lambda txn: self._catalogue.hide(txn, _key(uuid)), then)
 
     def images(self, images: list[Image], revision: int) -> None:
-        """Store images of a bootstrap that began at `revision`, unless newer versions are here: all in one transaction,
-        or each in its own if one of them can't be processed."""
+        """Store images of a bootstrap that began at `revision`, unless the catalogue has newer versions.
+
+        All share one transaction. If one of them can't be processed, each gets its own.
+        """
         try:
             self._do(*(partial(self._put, image=image) for image in images))
         except Exception as error:
@@ -131,7 +145,11 @@ class Intake:
         self.quarantine.resolve(txn, REGISTRY, key_of(image["uuid"]))
 
     def restore(self, key: bytes, image: Image | None, position: Position) -> None:
-        """Take the registry's answer about an image that is set aside; None if there is no such image."""
+        """Replace a quarantined image by the version just fetched from the registry.
+
+        If `image` is None, because the registry has none, or is outside the configured tenants, only the quarantine
+        entry is removed.
+        """
         if image is None or (registry_images.is_valid(image) and not self._catalogue.shows(image)):
             self._do(lambda txn: self.quarantine.resolve(txn, REGISTRY, key))
             return
@@ -149,8 +167,7 @@ class Intake:
         self.change(change, lambda txn: None)
 
     def retry(self) -> int:
-        """Try the images that are set aside again, after an upgrade for example; returns how many can be processed
-        now."""
+        """Process the quarantined images again, for example after an upgrade, and return how many succeeded."""
         waiting = [row for row in self.quarantine.listed(self._store.read()) if row["source"] == REGISTRY]
         return sum(self._retry(unpack(row["data"])) for row in waiting if row["data"] is not None)
 
@@ -170,7 +187,11 @@ class Intake:
     # One image.
 
     def _take(self, uuid: Any, record: Any, apply: Step, restrict: Step, then: Step) -> None:
-        """Do `apply`, or else `restrict`, or else hide the image; and `then` in the same transaction."""
+        """Run `apply` for an image's record, and quarantine the record if it causes a failure.
+
+        In that case `restrict` limits access to the last good version; if that fails too, the image is hidden. `then`
+        runs in whichever transaction succeeds.
+        """
         try:
             return self._do(apply, then)
         except Exception as error:
@@ -231,7 +252,9 @@ class Intake:
         return registry_images.restricted(known, record, revision)
 
     def _remove_locations(self, txn: Txn, image: Image) -> None:
-        """`image` is about to replace an older version, whose locations it may lack."""
+        """Report to the data lifecycle which stored locations the new version `image` lacks. Call this before storing
+        it.
+        """
         removed = self._catalogue.removed_locations(txn, image)
         if removed:
             self._data.locations_removed(txn, image, removed)
@@ -242,7 +265,7 @@ def _field(record: Any, name: str) -> Any:
 
 
 def _key(uuid: Any) -> bytes:
-    """The image's key in the catalogue; of what is no UUID, its text."""
+    """Return the catalogue key for `uuid`, or the start of its `repr` if it is not a valid UUID."""
     try:
         return key_of(uuid)
     except (AttributeError, TypeError, ValueError):

@@ -1,4 +1,6 @@
-"""Fetches what `raftreg gateway add` has left with the registry for a new gateway (`raftreg.offline.joining`)."""
+"""Fetches the invitation that `raftreg gateway add` stored in the registry for a new gateway
+(`raftreg.offline.joining`).
+"""
 
 import asyncio
 from contextlib import suppress
@@ -13,7 +15,11 @@ from raftreg.offline.joining import GatewayInvitation as GatewayInvitation
 
 
 def fetch_invitation(token: str, directory: Path | None = None) -> GatewayInvitation:
-    """Afterwards the token works only for `directory`. Raises RuntimeError with the reason and the remedy."""
+    """Fetch a new gateway's invitation from the registry with a join token.
+
+    If `directory` is given, the token afterwards works only for that directory. Raises RuntimeError with the reason and
+    the remedy.
+    """
     try:
         return asyncio.run(joining.fetch(token, GatewayInvitation, "raftreg gateway add", directory))
     except InitError as error:
@@ -21,7 +27,7 @@ def fetch_invitation(token: str, directory: Path | None = None) -> GatewayInvita
 
 
 def is_of_cluster(token: str, ca: bytes) -> bool:
-    """Whether one of the authorities in this PEM has made the token, which may have expired."""
+    """Return whether a certificate authority in the PEM bundle `ca` issued the join token, even if that has expired."""
     with suppress(InitError, ValueError):
         certificate = joining.Token.parse(token, may_have_expired=True).cert
         for authority in x509.load_pem_x509_certificates(ca):

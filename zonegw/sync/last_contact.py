@@ -1,4 +1,4 @@
-"""When the catalogue was last known to be complete. It is stored for a gateway that restarts without the registry."""
+"""Stores when the catalogue was last known to be complete, so that its staleness is known after an offline restart."""
 
 import time
 from collections.abc import Callable
@@ -16,7 +16,9 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def machine_clocks() -> dict[str, float]:
-    """Clocks that outlast a process, in seconds by name: the wall clock, and that of this boot, which can't be set."""
+    """Read the clocks that outlast a process, in seconds by name: the wall clock, and the boot clock, which can't be
+    set.
+    """
     clocks = {"wall": time.time()}
     with suppress(OSError):
         boot = _BOOT_ID.read_text().strip()
@@ -25,7 +27,11 @@ def machine_clocks() -> dict[str, float]:
 
 
 class LastContact:
-    """Times are those of `clock`. A restart took as long as the most that any of the `lasting` clocks shows."""
+    """The stored time at which the catalogue was last known to be complete.
+
+    Times in arguments refer to `clock`. `lasting` reads clocks that survive a restart; the one that shows the greatest
+    age counts.
+    """
 
     def __init__(self, store: Store, clock: Callable[[], float], lasting: Callable[[], dict[str, float]]) -> None:
         self._store = store
@@ -40,11 +46,15 @@ class LastContact:
                 self._recalled = began - age_s
 
     def age_s(self) -> float | None:
-        """Seconds since the time that was stored before the start; None if that is unknown."""
+        """Return the catalogue's staleness in seconds according to the time stored before this start; None if
+        unknown.
+        """
         return None if self._recalled is None else self._clock() - self._recalled
 
     def save(self, complete_to: float | None, *, every_s: float = SAVE_EVERY_S) -> None:
-        """Store `complete_to` if it has advanced by more than `every_s`."""
+        """Store the time up to which the catalogue is complete, if it has advanced by more than `every_s` since the
+        last save.
+        """
         if complete_to is None or (self._saved is not None and complete_to - self._saved <= every_s):
             return
         self._saved = complete_to

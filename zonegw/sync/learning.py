@@ -1,7 +1,7 @@
-"""Learning: how the zone's leader adds projects to a catalogue with `registry.learn_tenants`.
+"""Learning: the zone's leader adds projects to the catalogue on demand, if `registry.learn_tenants` is set.
 
-The changefeed is closed while images are read, and opened again at its old position with the wider filter. The images
-are from that position or later, so no change is missed, and none that the feed has deleted comes back.
+The changefeed is closed while images are read, and is reopened at its old position with the wider filter. The images
+are from that position or later, so no change is missed, and no image that the feed has deleted reappears.
 """
 
 import asyncio
@@ -25,32 +25,42 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-# Half of the body that the registry takes by default.
+# The total length of the project IDs: half of the request body that the registry accepts by default.
 _PROJECTS_MAX_BYTES = 512 << 10
-# Of 500 images each, before the changefeed has its turn again.
+# The pages, of up to 500 images each, that are read before the changefeed resumes.
 ROUND_PAGES = 4
 
 
 class LearnProjects(Step[bool]):
-    """Returns whether the registry can be asked now. Otherwise they are learnt when it is back."""
+    """A request to the zone's leader to load these projects' images into the catalogue.
+
+    The result is whether the registry is reachable. If it isn't, the images are loaded once it is.
+    """
 
     projects: list[str]
 
 
 class FindOwners(Step[list[str]]):
-    """Of those images, by UUID or number, that the registry has."""
+    """A request to the zone's leader to look up the owners of these images, given by UUID or number, in the
+    registry.
+    """
 
     images: list[str | int]
 
 
 class OwnsNothing(Step[bool]):
-    """Whether the registry says that it has no image of this owner."""
+    """A request to the zone's leader to check that the project owns no image. The result is False if the lookup
+    fails.
+    """
 
     project: str
 
 
 class Learning:
-    """`is_on` and the filter change in `decide` and `read_some` only, while the changefeed is closed."""
+    """The loader that adds projects' images to the catalogue on demand, for `registry.learn_tenants`.
+
+    `is_on` and the changefeed's filter change only in `decide` and `read_some`, while the changefeed is closed.
+    """
 
     def __init__(self, config: Config, store: Store, uplink: Uplink, intake: Intake, tenants: TenantSet) -> None:
         self._config = config
@@ -67,12 +77,12 @@ class Learning:
         self._follow_new()
 
     def on_work(self, listener: Callable[[], None]) -> None:
-        """Call `listener()` when a project is asked for."""
+        """Call `listener()` whenever a new project is requested."""
         self._listener = listener
 
     @property
     def has_work(self) -> bool:
-        """Whether the changefeed should be closed."""
+        """Whether the changefeed must be closed to load new projects, or to switch on-demand loading on or off."""
         return self._is_possible() != self.is_on or (self.is_on and bool(self._new or self._parts))
 
     def _is_possible(self) -> bool:
@@ -82,7 +92,10 @@ class Learning:
         return self._uplink.level or level.in_force(self._store.committed())
 
     def decide(self) -> None:
-        """Choose what the catalogue is to hold: all images below the feature level. Raises RegistryAway."""
+        """Switch on-demand loading of projects on if it is configured and the registry's feature level supports it.
+
+        Below that level the catalogue holds all images. Raises RegistryAway if the level is not known yet.
+        """
         if not self._config.learn_tenants:
             return
         if not self._level():
@@ -105,7 +118,9 @@ class Learning:
     # Reading images.
 
     async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
-        """All images that the catalogue is to hold."""
+        """Yield, in pages, the images that the catalogue must hold: public, community, this zone's and its
+        projects'.
+        """
         zone = self._config.zone
         parts = deque([Part("visibility", "public"), Part("visibility", "community"), Part("held_by", EVERY_ZONE)])
         parts += [Part("home_zone", zone), Part("held_by", zone)]
@@ -116,7 +131,10 @@ class Learning:
             _advance(parts, done, after)
 
     async def read_some(self, position: Position) -> None:
-        """Read images of new projects into a catalogue at `position`. A large project holds up no small one."""
+        """Read up to ROUND_PAGES pages of newly requested projects' images into the catalogue, which is at `position`.
+
+        Projects take turns, so that a large project doesn't delay a small one.
+        """
         for _ in range(ROUND_PAGES):
             if not (self.is_on and self._is_possible() and (self._new or self._parts)):
                 return
@@ -191,7 +209,9 @@ def _parts_of(project: str) -> list[Part]:
 
 
 def _advance(parts: deque[Part], done: int, after: str) -> None:
-    """Drop the parts that are `done`. The next one, if it was read up to `after`, goes on last."""
+    """Remove the first `done` parts from the queue. If the next was read up to the cursor `after`, move it to the
+    end.
+    """
     for _ in range(done):
         parts.popleft()
     if after:

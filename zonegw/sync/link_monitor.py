@@ -1,4 +1,6 @@
-"""Shows the operator the link to the registry: its round trip and throughput, and whether it keeps up with the load."""
+"""Measures the link to the registry for the status: its round trip and throughput, and whether it keeps up with the
+load.
+"""
 
 import logging
 from collections import deque
@@ -14,7 +16,7 @@ from zonegw.sync.uplink import LINK_FIGURES, Uplink
 logger = logging.getLogger(__name__)
 
 WINDOW_S = 60.0
-"""Figures are averages over this time. It spans several batches on the slowest link."""
+"""The period over which the link's figures are averaged. It spans several batches on the slowest link."""
 _SAMPLE_EVERY_S = 1.0
 # A backlog counts once its oldest entry has waited so long. Writes in flight on the slowest link are younger.
 _BACKLOG_AGE_S = 30.0
@@ -22,7 +24,7 @@ _ADVICE = "see the runbook ZoneLinkOverloaded"
 
 
 class Backlog(NamedTuple):
-    """Counts of the work in one direction: writes to send, or changes to receive."""
+    """The cumulative counts of added and completed work in one direction: writes to send, or changes to receive."""
 
     added: int
     done: int
@@ -41,7 +43,9 @@ class Sample(NamedTuple):
 
 
 def estimate_drain_s(samples: Sequence[Sample], depth: int) -> float | None:
-    """Return when a queue of `depth` writes will be empty, with new writes included; None unless it shrinks."""
+    """Estimate the seconds until a queue of `depth` writes is empty, allowing for new writes; None unless it
+    shrinks.
+    """
     if not depth:
         return 0.0
     if not samples:
@@ -76,7 +80,10 @@ def describe_overload(samples: Sequence[Sample]) -> str | None:
 
 
 class LinkMonitor:
-    """Takes a sample at heartbeats. Image data to and from other zones count too, since they usually share the link."""
+    """The monitor of the registry link's throughput and backlog, which takes samples at heartbeats.
+
+    Image data to and from other zones count too, since they usually share the link.
+    """
 
     def __init__(self, db: Database, uplink: Uplink, interzone: InterzoneClient) -> None:
         self._db = db
@@ -110,7 +117,7 @@ class LinkMonitor:
         self._log_overload(now)
 
     def _log_overload(self, now: float) -> None:
-        """Log when an overload begins, and when it has been over for a window."""
+        """Log when an overload of the link begins, and when it has been over for WINDOW_S."""
         if problem := self.problem():
             if self._overloaded_at is None:
                 logger.warning("the link to the registry is %s", problem, extra=STATE_CHANGE)
@@ -120,7 +127,7 @@ class LinkMonitor:
             self._overloaded_at = None
 
     def document(self) -> dict[str, float | None]:
-        """Return the figures for the status. Those that are unknown, as during a partition, are None."""
+        """Return the link's figures for the status. Unknown values, as during a partition, are None."""
         figures: dict[str, float | None] = dict.fromkeys(LINK_FIGURES)
         depth = self._db.queue.depth(self._db.store.committed())
         if not depth or self.problem() is None:

@@ -1,8 +1,9 @@
-"""This gateway's own changes enter its catalogue from the registry's answers, so the changefeed need not repeat them.
+"""Applies this gateway's own changes from the registry's responses, so that the changefeed need not repeat them.
 
-The catalogue still takes all changes in the order of their revisions. An answer that has the very next one is applied
-in the transaction of its ack. Others wait in memory until the feed marks their place. If an answer is not there then,
-because it was lost or the process has restarted, the feed is read in full for a while.
+A *brief* feed has only a marker in place of such changes. The catalogue still applies all changes in revision order. A
+response with the very next revision is applied in the transaction of its ack. Other responses wait in memory until the
+feed delivers their marker. If a response is missing then, because it was lost or the process has restarted, the feed is
+read in full for a while.
 """
 
 import asyncio
@@ -21,24 +22,26 @@ from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.pauses import Pauses
 
-# So many times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
+# This factor times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
 SHARED_ROWS_FACTOR = 8
-# Of the answers that wait for the feed: some ten thousand.
+# The total size of the responses that wait for the feed: some ten thousand responses.
 KEPT_MAX_BYTES = 16 << 20
-# The feed may be quicker than the answer. While it waits, it holds back the changes of others.
+# How long a marker waits for a response that it has overtaken. Meanwhile it holds back other zones' changes.
 ANSWER_WAIT_MAX_S = 1.0
-# On a slow link the answer takes much longer than the mark. The consumer's own timeout is longer still.
+# On a slow link the response takes much longer than the marker. The consumer's own timeout is longer still.
 _ANSWER_WAIT_STALLS = 2
 # For how long the feed is read in full, at least. Each switch costs a connection.
 FULL_MIN_S = 10.0
 
 Advance = Callable[[Txn, Position], None]
-"""Records that the catalogue has all changes up to a position."""
+"""A function that records that the catalogue has all changes up to a position."""
 Take = Callable[[PendingWrite, Applied, Image | None], bool]
 
 
 class OwnChanges:
-    """Joins the answers that the drainer gets with the feed that the consumer reads."""
+    """The buffer that merges the registry's responses to this gateway's writes into the changefeed, in revision
+    order.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class OwnChanges:
         self._catalogue = catalogue
         self._intake = intake
         self._history = history
-        # More than the drainer takes in a turn, so that a feed that lags catches up with it.
+        # More rows than the drainer handles per loop iteration, so that a lagging feed catches up with it.
         self._rows = 2 * SHARED_ROWS_FACTOR * limits.turn_rows_max
         self._kept: OrderedDict[Position, bytes] = OrderedDict()
         self._kept_bytes = 0
@@ -70,8 +73,12 @@ class OwnChanges:
 
     @contextmanager
     def answers(self, txn: Txn, epoch: int) -> Iterator[Take]:
-        """Yields `take(write, its result, the checked image in that)`, to be called in order. It returns whether the
-        change is in the catalogue now, and the write's patch gone."""
+        """Yield a function that applies the result of an acked write to the catalogue, or buffers it for the
+        changefeed.
+
+        Call it in order, as `take(write, result, validated image)`. It returns whether the change is now in the
+        catalogue, and the write's patch removed.
+        """
         began = reached = self._position(txn)
         advance = None if self._history.is_doubtful else self._advance
 
@@ -103,8 +110,12 @@ class OwnChanges:
         reopen: Callable[[Position, bool], AsyncGenerator[FeedMessage, None]],
         advance: Advance,
     ) -> AsyncGenerator[FeedMessage, None]:
-        """The `messages` of a brief feed; own changes are applied when their mark is yielded. `reopen(position, brief)`
-        gives the same feed from another position. Close this before a bootstrap."""
+        """Yield the changefeed's `messages`, applying this gateway's own changes where the feed has only a marker for
+        them.
+
+        If a response is missing, `reopen(position, brief)` switches to the full feed for a while. Close this generator
+        before a bootstrap.
+        """
         clock = asyncio.get_running_loop().time
         full_until: float | None = None
         try:
@@ -128,7 +139,7 @@ class OwnChanges:
             self._advance = None
 
     async def _apply(self, run: OwnRun, advance: Advance) -> bool:
-        """Apply the changes that the mark stands for; False if an answer is missing."""
+        """Apply the buffered own changes that a changefeed marker stands for. Return False if a response is missing."""
         epoch, last = run["position"]
         while (reached := self._position(self._store.read())) < run["position"] and reached[0] == epoch:
             self._history.check()
@@ -142,7 +153,7 @@ class OwnChanges:
         return True
 
     async def _next_answer(self) -> bool:
-        """Wait for an answer, if one is due; returns whether it came."""
+        """Wait briefly for the registry's next response if writes are in flight, and return whether it arrived."""
         session = self._queue.session(self._store.read())
         if session is None or session.acked_sequence == session.highest_sequence:
             return False
@@ -162,7 +173,11 @@ class OwnChanges:
 
 
 def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Position) -> ImageChange | None:
-    """The change as the feed would have it. None if the answer doesn't tell: a repeated one has the present image."""
+    """Build the changefeed message that corresponds to an applied write's response.
+
+    Returns None if the response doesn't suffice: the response to a retry, for example, may have a later version of the
+    image.
+    """
     number = ok.get("number")
     version = ok.get("version")
     op = write.command["op"]

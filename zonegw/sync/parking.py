@@ -25,7 +25,9 @@ _JOBS = b"parking"
 
 @final
 class ImageJob(TypedDict):
-    """Park the pending writes of an image after the position `after`, which depend on the parked write `head`."""
+    """A job to park an image's pending writes after the position `after`, which depend on the parked write at
+    `head`.
+    """
 
     uuid: str
     head: int
@@ -34,7 +36,7 @@ class ImageJob(TypedDict):
 
 @final
 class SessionJob(TypedDict):
-    """Park all writes up to the position `upto`: their session was lost."""
+    """A job to park all pending writes up to the position `upto`, because their session was lost."""
 
     upto: int
     reason: Refusal
@@ -44,13 +46,13 @@ Job = ImageJob | SessionJob
 
 
 def check_done(txn: Txn) -> None:
-    """Raises Conflict while writes are being parked."""
+    """Raise Conflict if a job that parks writes is still unfinished."""
     if txn.get("meta", _JOBS) is not None:
         raise Conflict("writes are still being parked: try again in a moment")
 
 
 def check_complete(txn: Txn, queue: WriteQueue, catalogue: Catalogue, head: ParkedRow) -> None:
-    """Raises Conflict if writes that depend on the parked write `head` may still be parked behind it."""
+    """Raise Conflict if more writes that depend on the parked write `head` may yet be parked."""
     check_done(txn)
     write = PendingWrite(**head["write"])
     is_needed_create = write.command["op"] == "create_image" and catalogue.has_pending(txn, write.uuid)
@@ -59,7 +61,7 @@ def check_complete(txn: Txn, queue: WriteQueue, catalogue: Catalogue, head: Park
 
 
 def has_sent_dependent(txn: Txn, queue: WriteQueue, catalogue: Catalogue, write: PendingWrite) -> bool:
-    """Whether the image's next pending write was sent with `write` among its predecessors."""
+    """Return whether the image's next pending write was already sent as a dependent of `write`."""
     for position in catalogue.pending_positions(txn, write.uuid, write.position, 1):
         if (following := queue.get(txn, position)) is not None:
             return write.sequence in following.predecessors()
@@ -67,7 +69,7 @@ def has_sent_dependent(txn: Txn, queue: WriteQueue, catalogue: Catalogue, write:
 
 
 class Parking:
-    """Moves pending writes to the parked ones."""
+    """The operations that move refused writes and their dependents from the write queue to the dead-letter queue."""
 
     def __init__(self, store: Store, queue: WriteQueue, catalogue: Catalogue, limits: Limits) -> None:
         self._store = store
@@ -76,7 +78,9 @@ class Parking:
         self._batch_max = limits.park_batch_max
 
     def refuse(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> list[PendingWrite]:
-        """Park a refused write and its dependents; returns what was parked."""
+        """Park a refused write and its unsent dependents, and return the writes parked so far, starting with
+        `write`.
+        """
         create = self._catalogue.pending_create(txn, write.uuid)
         behind = create["position"] if create is not None and create["state"] == "parked" else None
         if reason["code"] == PREDECESSOR_REFUSED and (head := self._parked_head(txn, write)) is not None:
@@ -88,8 +92,11 @@ class Parking:
         return self._park_followers(txn, write, behind)
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> list[PendingWrite]:
-        """Park a write that the registry rejected as malformed, and its dependents. It gets no sequence.
-        Returns what was parked."""
+        """Park a write that the registry never accepted into the session, such as a malformed write, and its
+        dependents.
+
+        The write uses up no sequence. Returns the writes parked so far, starting with `write`.
+        """
         self._name_image(txn, write)
         self._include_own_changes(txn, write)
         self.hold_dependents(txn)
@@ -97,7 +104,10 @@ class Parking:
         return self._park_followers(txn, write, None)
 
     def hold_dependents(self, txn: Txn) -> None:
-        """Call this before sent writes lose their sequences: those with a parked predecessor must not leave alone."""
+        """Schedule the parking of sent writes whose predecessor is parked, so that they aren't resent without it.
+
+        Call this before sent writes lose their sequences.
+        """
         jobs: dict[str, ImageJob] = {}
         for write in takewhile(lambda write: write.sequence is not None, self._queue.pending(txn)):
             if (head := self._parked_head(txn, write)) is not None:
@@ -105,7 +115,9 @@ class Parking:
         self._save(txn, [*self._jobs(txn), *jobs.values()])
 
     def _parked_head(self, txn: Txn, write: PendingWrite) -> int | None:
-        """Return the first position of the parked chain that has the write's last predecessor, if that is parked."""
+        """Return the queue position that heads the parked chain with the write's last predecessor; None if that isn't
+        parked.
+        """
         if predecessors := write.predecessors():
             earliest = max(0, write.position - SESSION_WINDOW_MAX - 1)
             for row in self._queue.parked_of(txn, write.uuid, earliest, reverse=True):
@@ -134,8 +146,11 @@ class Parking:
         return parked
 
     def follow_creates(self, writes: list[PendingWrite]) -> list[PendingWrite]:
-        """Park those of these unsent writes whose create is parked; returns them. They were sent with it, and neither
-        was answered before the session went back. Alone they could reach another image with the same UUID."""
+        """Park and return those of the unsent `writes` whose image's create is parked.
+
+        Such writes were once sent with the create, and the session was reset before any response. Sent alone, they
+        could reach another image with the same UUID.
+        """
         read = self._store.read()
         found = [one for one in writes if self._queue.is_parked(read, one.create_position)]
         if found:
@@ -146,11 +161,13 @@ class Parking:
         return found
 
     def lose(self, txn: Txn, reason: Refusal) -> None:
-        """The session is lost: have `step` park all pending writes."""
+        """Schedule a job that parks all pending writes, because their session is lost. `step` runs the job."""
         self._save(txn, [*self._jobs(txn), {"upto": self._queue.highest_position(txn), "reason": reason}])
 
     def step(self) -> list[PendingWrite] | None:
-        """Do a part of the first job in one transaction; returns what was parked, or None if there is no job."""
+        """Run one transaction of the first parking job. Return the writes that it parked, or None if there is no
+        job.
+        """
         jobs = self._jobs(self._store.read())
         if not jobs:
             return None
@@ -175,12 +192,14 @@ class Parking:
         return parked
 
     def _dated(self, txn: Txn, write: PendingWrite, reason: Refusal) -> Refusal:
-        """The reason, with the version of the image that it is about."""
+        """Return `reason` with the image's current registry version added as `seen`, if the image is registered."""
         registered = self._catalogue.registered(txn, write.uuid)
         return reason if registered is None else reason | {"seen": registered["version"]}
 
     def _name_image(self, txn: Txn, write: PendingWrite) -> None:
-        """Let a write to a registered image have its number: by then another image may have the UUID."""
+        """Add the registered image's number to the write, because another image may have the UUID when it is
+        retried.
+        """
         command = write.command
         if command["op"] == "create_image" or command["image"].get("number") is not None:
             return
@@ -189,8 +208,11 @@ class Parking:
             command["image"] = command["image"] | {"number": registered["number"]}
 
     def _include_own_changes(self, txn: Txn, write: PendingWrite) -> None:
-        """Advance the base version of an update over this zone's earlier changes, which are not remembered for
-        long: a later retry must not take them for another client's."""
+        """Advance an update's base version past this zone's own earlier changes, before the update is parked.
+
+        The zone doesn't remember its own versions for long, and a later retry must not mistake them for another
+        client's.
+        """
         command = write.command
         if command["op"] != "update_image" or "base_version" not in command:
             return

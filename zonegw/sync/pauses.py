@@ -1,21 +1,21 @@
-"""When the changefeed and the drain yield to the event loop.
+"""Decides when the feed consumer and the drainer yield to the event loop.
 
-They work in steps of about a millisecond. With one step in each iteration, a gateway whose iterations take 0.1 s would
-fall behind for as long as it is busy. So after a pause they go on for a part of the time that it took.
+They work in steps of about a millisecond. With one step per loop iteration, a gateway whose iterations take 0.1 s would
+fall behind for as long as it is busy. So after a pause they keep running for a fraction of the pause's duration.
 """
 
 from collections.abc import Callable
 
 from zonegw.database.store import Store
 
-# Each then has up to a third of the time.
+# The run time after a pause, as a fraction of the pause. Each task then has up to a third of the time.
 _PART = 0.5
 # A pause may also have waited for a slow disk, which is no reason to hold up reads.
 RUN_MAX_S = 0.05
 
 
 class Pauses:
-    """Call `pause` between two steps."""
+    """A pacer that lets long work yield to the event loop without being starved. Call `pause` between two steps."""
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
         self._store = store

@@ -1,8 +1,7 @@
-"""Images and results from the registry: the check of their form, and what remains visible of an image that can't be
-processed.
+"""Validates images and results from the registry, and decides what stays visible of an image that can't be processed.
 
-Everything that reads the catalogue relies on this form, so a single image of another one would break lists and
-background work for all tenants. Fields that this release does not know are allowed.
+All readers of the catalogue rely on this schema, so a single invalid image would break lists and background work for
+all tenants. Fields that this release does not know are allowed.
 """
 
 from typing import Annotated, Any, Literal
@@ -47,7 +46,7 @@ class _Replication(msgspec.Struct):
 
 
 class _Access(msgspec.Struct):
-    """What decides who sees an image."""
+    """The fields of an image that determine who may see it."""
 
     owner: str | None
     visibility: Literal["private", "shared", "community", "public"]
@@ -118,7 +117,7 @@ class _Result(msgspec.Struct):
 
 
 def check(image: Any) -> None:
-    """Raises msgspec.ValidationError for an image of another form."""
+    """Validate an image from the registry, and raise msgspec.ValidationError if it doesn't match the schema."""
     msgspec.convert(image, _Image)
 
 
@@ -127,7 +126,7 @@ def is_valid(image: Any) -> bool:
 
 
 def is_result(result: Any) -> bool:
-    """Whether this is an `OperationResult`. The form of an image in it is not checked."""
+    """Return whether `result` is a valid `OperationResult`. An image in it is not validated."""
     return _fits(result, _Result) and _has_one(result) and ("error" in result or _has_one(result["ok"]["result"]))
 
 
@@ -144,9 +143,11 @@ def _fits(record: Any, form: Any) -> bool:
 
 
 def restricted(known: Image, record: Any, revision: int) -> Image:
-    """The last good version of an image whose new one, `record`, can't be processed, for those that may still see it:
-    with the new rights, and visible to administrators only if these can't be read either. Data that may have been
-    deactivated count as deactivated."""
+    """Return an image's last good version, `known`, with the access rights of its unprocessable new version, `record`.
+
+    If these rights can't be read either, only administrators see the image. An image that may have been deactivated
+    counts as deactivated.
+    """
     fields = record if isinstance(record, dict) else {}
     version = max(known["version"], fields["version"] if _fits(fields.get("version"), Whole) else 0)
     # All attributes count as changed, so that no update overwrites a change that its client has not seen.

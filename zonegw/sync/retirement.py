@@ -1,8 +1,8 @@
-"""Retirement: what a gateway does when the registry reports that its zone has ended.
+"""Stops a gateway's work when the registry reports that its zone is retired.
 
-It records that in its store, and stops all background work, so that queue, catalogue and image data stay as they are
-until an operator has exported them. The catalogue never gets the changes that take this zone out of images: the uplink
-ends the changefeed before them, and the registry refuses all later requests.
+The gateway records the retirement in its database and stops all background work, so that the queue, catalogue and image
+data stay unchanged until an operator has exported them. The catalogue never gets the changes that remove this zone from
+images: the uplink ends the changefeed before them, and the registry refuses all later requests.
 """
 
 import asyncio
@@ -21,13 +21,13 @@ logger = logging.getLogger(__name__)
 
 
 class Link(Protocol):
-    """What retirement needs of the uplink."""
+    """The part of the uplink that `Retirement` uses."""
 
     def on_retired(self, listener: Callable[[], None]) -> None: ...
 
 
 class Retirement:
-    """Records that this zone is retired, and holds background tasks from then on."""
+    """Records that this zone is retired, and stops background tasks from then on."""
 
     def __init__(self, store: Store, link: Link, limits: Limits, now_us: Callable[[], int]) -> None:
         self._store = store
@@ -50,7 +50,9 @@ class Retirement:
         return zone_end.is_retired(self._store.committed())
 
     def until_retired(self, tasks: Mapping[str, Run]) -> dict[str, Run]:
-        """The same tasks, which do nothing once the zone is retired. They still never return."""
+        """Wrap each task so that its work is cancelled once the zone is retired. The wrapper then idles instead of
+        returning.
+        """
         return {name: partial(self._run, run) for name, run in tasks.items()}
 
     async def _run(self, run: Run) -> None:

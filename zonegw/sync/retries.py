@@ -1,12 +1,12 @@
 """Retries: move parked writes back into the queue, each with the writes that depend on it, in order.
 
-A write gets a new position. One that an operator names also gets the image's current base version, so that changes
-which others made in between do not refuse it again. Writes that are retried together keep their base versions, since
-nobody has compared them with the images: a later change by others refuses them as a conflict.
+A retried write gets a new position. A write that an operator retries individually also gets the image's current base
+version, so that other clients' changes don't cause another refusal. Writes that are retried in bulk keep their base
+versions, since no operator has compared them with the images: a later change by another client causes a conflict.
 
-A create is not repeated if the registry has this very image: its answer was lost with the session. If that is not known
-here yet, the registry refuses the UUID. An image number that the registry may have sealed is replaced by one that the
-registry issues, and the image is listed as renumbered.
+A create is not repeated if the registry has already applied it, and the response was lost with the session. If the
+gateway doesn't know that yet, the registry refuses the UUID. An image number that the registry may have sealed is
+replaced by a number that the registry issues, and the image is listed as renumbered.
 """
 
 import asyncio
@@ -32,14 +32,16 @@ logger = logging.getLogger(__name__)
 
 
 _JOB = b"retrying"
-# The registry refused the number itself.
+# The codes with which the registry refuses the image number itself.
 _NUMBER_REFUSED = ("block_not_held", "number_taken")
 
 
 class RetryJob(TypedDict):
-    """Retries all writes that were parked for the reason `code`, up to the position `upto`; those up to `after` are
-    done. `left` counts those that stay parked, without their dependents: creates whose UUID another image has, and
-    writes to images with newer writes that the registry has yet to decide on."""
+    """The progress of a bulk retry of the writes that were parked with the reason `code`, up to the position `upto`.
+
+    Positions up to `after` are done. `left` counts the writes that stay parked, without their dependents: for example
+    creates whose UUID another image has, and writes to images with newer pending writes.
+    """
 
     code: str
     after: int
@@ -49,7 +51,7 @@ class RetryJob(TypedDict):
 
 
 class Renumbered(TypedDict):
-    """An image that lost the number `was`; `number` is its present one."""
+    """An image that lost its number `was` when its parked create was retried. `number` is its current number."""
 
     was: int
     number: int | None
@@ -59,7 +61,7 @@ class Renumbered(TypedDict):
 
 @dataclass(slots=True)
 class Retries:
-    """Moves parked writes to the queue; `on_queued` is called after each commit that did."""
+    """Moves parked writes back into the write queue, and calls `on_queued` after each commit that did so."""
 
     store: Store
     queue: WriteQueue
@@ -72,9 +74,11 @@ class Retries:
     # One write.
 
     async def retry(self, head: ParkedRow, uuid: str, also: Callable[[Txn], None] | None = None) -> int:
-        """Requeue a parked write and its dependents, for the image `uuid`; returns how many writes there were. They
-        override what others have changed since. `also` is done in the same transaction. Raises Conflict while writes
-        are being parked."""
+        """Requeue the parked write `head` and its dependents for the image `uuid`, and return their number.
+
+        They override what other clients have changed since. `also` runs in the same transaction. Raises Conflict while
+        writes are being parked.
+        """
         with self.store.transaction() as txn:
             parking.check_complete(txn, self.queue, self.catalogue, head)
             if self.queue.parked_at(txn, head["write"]["position"]) is None:
@@ -149,8 +153,10 @@ class Retries:
     # All writes that were parked for one reason.
 
     def retry_all(self, code: str) -> RetryJob:
-        """Requeue all writes that are parked with reason `code`, in the background; returns the job. Raises Conflict if
-        there is one for another reason."""
+        """Start a background job that requeues the writes parked with the reason `code`, and return the job.
+
+        Raises Conflict if a job for another reason is running.
+        """
         if (job := self.under_way()) is not None and job["code"] != code:
             raise Conflict(f"writes that are parked for {job['code']} are being retried: wait for the end")
         with self.store.transaction() as txn:
@@ -161,12 +167,12 @@ class Retries:
         return job
 
     def under_way(self) -> RetryJob | None:
-        """The unfinished job, if there is one."""
+        """Return the unfinished bulk retry job, or None."""
         job: RetryJob | None = self.store.read().row("meta", _JOB)
         return job
 
     async def run(self) -> None:
-        """Do the job, also one from before a restart; never returns."""
+        """Carry out bulk retry jobs, including a job that a restart interrupted. Runs until cancelled."""
         while True:
             self._wake.clear()
             while self.under_way() is not None:
@@ -179,7 +185,7 @@ class Retries:
 
     @staticmethod
     def check(row: ParkedRow) -> None:
-        """Raises anything for a parked write that can't be read."""
+        """Check that a parked write's row is well-formed. A bad row may raise any exception."""
         write = PendingWrite(**row["write"])
         overlay.patch_of(write.position, 0, write.command)
         row["reason"]["code"], row["behind"], UUID(write.uuid)
@@ -203,8 +209,12 @@ class Retries:
         await self.store.durable()
 
     def _take(self, job: RetryJob, row: ParkedRow) -> None:
-        """Requeue this write, if it is due, with its dependents and what else of its image is due, so that the drainer
-        takes them for successive changes. Behind newer writes they would replace the values of these."""
+        """Requeue a parked write if the job selects it, together with its dependents and the image's other selected
+        writes.
+
+        Requeuing them together lets the drainer treat them as successive changes. They stay parked if the UUID may
+        belong to another image, or if they could overwrite the values of newer writes.
+        """
         write = row["write"]
         read = self.store.read()
         if self._is_due(read, job, row):
@@ -235,8 +245,11 @@ class Retries:
                 yield row
 
     def _is_harmless(self, txn: Txn, head: ParkedRow) -> bool:
-        """Whether the write and its dependents can replace nothing that this zone or others have changed since it was
-        parked. The registry refuses most such writes as conflicts, but not all."""
+        """Return whether retrying a parked write and its dependents can't overwrite any change made since it was
+        parked.
+
+        The registry refuses most such overwrites as conflicts, but not all.
+        """
         registered = self.catalogue.registered(txn, head["write"]["uuid"])
         is_current = registered is None or registered["version"] == head["reason"].get("seen")
         return not self.names_another(txn, head) and (
@@ -257,17 +270,17 @@ class Retries:
     # Queries.
 
     def waits(self, txn: Txn, row: ParkedRow) -> bool:
-        """Whether the write depends on another parked one."""
+        """Return whether the parked write depends on another write that is still parked."""
         return row["behind"] is not None and self.queue.parked_at(txn, row["behind"]) is not None
 
     def names_another(self, txn: Txn, row: ParkedRow) -> bool:
-        """Whether the image with the UUID of the write may be another one than the write is for."""
+        """Return whether the parked write's UUID may now belong to a different image than the write was meant for."""
         command = row["write"]["command"]
         registered = self.catalogue.registered(txn, row["write"]["uuid"])
         if command["op"] == "create_image":
             return registered is not None and not overlay.same_create(overlay.initial(command), registered)
         if registered is None and row["behind"] is not None:
-            return True  # the create before it was set aside as damaged
+            return True  # its create was quarantined as corrupt
         create = self.catalogue.pending_create(txn, row["write"]["uuid"])
         number = command["image"].get("number")
         image = registered or (create and create["image"])
@@ -276,12 +289,12 @@ class Retries:
         return number is None or (number != image["number"] and not self._was_renumbered(txn, number, image))
 
     def _was_renumbered(self, txn: Txn, number: int, image: Image) -> bool:
-        """Whether this is the image that lost the number."""
+        """Return whether `image` had the image number `number` before its create was retried."""
         row = txn.row("renumbered", u64(number))
         return bool(row and row["uuid"] == image["uuid"] and overlay.same_create(row["created"], image))
 
     def renumbered(self, txn: Txn, rows: int) -> list[Renumbered]:
-        """The last `rows` images that lost their number, with their current one."""
+        """Return up to `rows` images that lost their number in a retry, highest former number first."""
         found = islice(txn.scan("renumbered", reverse=True), rows)
         return [self._renumbered(txn, int.from_bytes(key, "big"), unpack(data)) for key, data in found]
 
@@ -296,7 +309,7 @@ class Retries:
 
 
 def _wins_always(command: Command) -> bool:
-    """Whether the registry applies the command whatever others have changed."""
+    """Return whether the registry applies the command even if other clients have changed the image since."""
     if command["op"] != "update_image":
         return command["op"] == "delete_image"
     values = command["set"]
@@ -304,7 +317,7 @@ def _wins_always(command: Command) -> bool:
 
 
 def _renewed(command: UpdateImage | DeleteImage, uuid: str, image: Image | None) -> UpdateImage | DeleteImage:
-    """The update or delete for the image `uuid`, based on its current version if it is known."""
+    """Return a copy of the update or delete that targets the image `uuid`, based on its current version if known."""
     reference: ImageReference = {"number": image["number"]} if image else command["image"]
     reference = reference | {"uuid": uuid}
     if command["op"] == "delete_image":
@@ -316,8 +329,11 @@ def _renewed(command: UpdateImage | DeleteImage, uuid: str, image: Image | None)
 
 
 def _keep_base(row: ParkedRow, command: UpdateImage | DeleteImage, registered: Image | None) -> list[int]:
-    """Give an update its earlier base version, or the one with which it was reported as a conflict. Returns the version
-    that the update made, if it was applied and its answer was lost."""
+    """Set a retried update's base version to its original one, or to the version reported with its conflict.
+
+    Returns a list with the version that the update produced if it was applied and its response was lost, else an empty
+    list.
+    """
     write = row["write"]
     reason = row["reason"]
     before = write["command"]

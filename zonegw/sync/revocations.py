@@ -1,5 +1,7 @@
-"""Revoked certificates, from the registry. They are stored for good, so that a restart needs no registry, and a
-restored registry gets them back."""
+"""Fetches certificate revocations from the registry and stores them permanently.
+
+So a restart needs no registry, and a restored registry gets its lost revocations back.
+"""
 
 import asyncio
 import contextlib
@@ -15,12 +17,16 @@ from zonegw.sync.uplink import Uplink
 
 _KEY = b"revocations"
 LEADER_EVERY_PERIODS = 20
-"""While nothing happens and other peers answer, the leader is asked once in so many periods of `zones_refresh_s`."""
+"""The periods of `zones_refresh_s` between two requests to the leader, while nothing changes and other peers
+respond.
+"""
 
 
 class Revocations:
-    """Keeps those of `holder` in step with the zone's database, and that with the registry. The stored ones are in
-    force when the constructor returns."""
+    """Synchronises certificate revocations between the registry, the zone's database and the credentials in `holder`.
+
+    The stored revocations are in force when the constructor returns.
+    """
 
     def __init__(self, store: Store, uplink: Uplink, holder: Holder, limits: Limits) -> None:
         self._store = store
@@ -35,19 +41,25 @@ class Revocations:
 
     @property
     def problem(self) -> str | None:
-        """Which revocations the registry has lost, as by a restore, and does not take back."""
+        """The status message about revocations that the registry has lost, as in a restore, and refuses to accept
+        again.
+        """
         names = ", ".join(f"{one.role} {one.name} ({why})" for one, why in self._lost.items())
         return f"the registry has lost the revocation of {names}: run `raftreg certificate revoke`" if names else None
 
     async def follow(self) -> None:
-        """Learn what the leader of the group stores; never returns."""
+        """Periodically load the revocations that the group's leader has stored in the database. Runs until
+        cancelled.
+        """
         while True:
             self._holder.learn(_stored(self._store.read()))
             await asyncio.sleep(CHECK_S)
 
     async def run(self) -> None:
-        """Ask the registry after changes and every `zones_refresh_s`; never returns. It asks also while the link is
-        down: a stolen peer may have brought that about."""
+        """Fetch the registry's revocations after each change and every `zones_refresh_s`. Runs until cancelled.
+
+        This continues while the link is down, because a compromised peer may have caused the outage.
+        """
         spared = 0
         while True:
             self._changed.clear()

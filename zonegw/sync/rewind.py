@@ -39,9 +39,12 @@ _REOFFERS = b"reoffers"
 
 
 class RewindState(TypedDict):
-    """A rewind under way. The registry has the operations of `session` up to `last`, and those of the sessions before
-    `known_from`; `follows` is the session before this one. `writes` counts those that were put back, `missing` those
-    that are no longer retained or can't be read."""
+    """The progress of a rewind, which requeues the writes that a restored registry has lost.
+
+    The registry has the operations of `session` up to the sequence `last`, and all sessions with an ordinal below
+    `known_from`. `follows` is the preceding session. `writes` counts the requeued writes, and `missing` those that are
+    no longer retained or can't be read.
+    """
 
     epoch: int
     session: str
@@ -55,11 +58,11 @@ class RewindState(TypedDict):
 
 
 class Contradiction(Exception):
-    """The registry's session is not the one that this store remembers."""
+    """The registry's last operation of the session differs from the operation that this gateway has retained."""
 
 
 class Rewind:
-    """The rewind of one gateway's session."""
+    """The procedure that requeues this gateway's acked writes which a restored registry has lost."""
 
     def __init__(self, store: Store, queue: WriteQueue, catalogue: Catalogue, limits: Limits) -> None:
         self._store = store
@@ -71,7 +74,10 @@ class Rewind:
         return txn.get("meta", _STATE) is not None
 
     def begin(self, txn: Txn, session: Session, answer: HandshakeAnswer) -> None:
-        """Reset `session` to the handshake's `answer`, unless the registry lacks nothing."""
+        """Start a rewind if the handshake's response shows that the registry has lost operations.
+
+        `session` is then reset to the registry's last operation.
+        """
         last = answer["last_sequence"]
         follows = answer["follows"]
         unfinished: RewindState | None = txn.row("meta", _STATE)
@@ -94,23 +100,28 @@ class Rewind:
         txn.put_row("meta", _STATE, state)
 
     def _known_from(self, txn: Txn, session: Session, follows: EarlierSession | None) -> int:
-        """Ordinal of the session that precedes the registry's one: the backup has everything from before it. If this
-        store does not know that session, nothing is known about older ones, and they are not rewound."""
+        """Return the ordinal of the oldest session of which the restored registry may lack writes.
+
+        This is the session `follows`: the backup has everything before it. If this database doesn't know that session,
+        nothing is known about older sessions, and they are not rewound.
+        """
         if follows is None:
             return 0
         losses: list[SessionLoss] = txn.row("meta", b"losses") or []
         return next((loss["ordinal"] for loss in losses if loss["session"] == follows["session"]), session.ordinal)
 
     def _missing(self, txn: Txn, state: RewindState) -> int:
-        """Upper bound of the operations that the registry lacks and that are no longer retained."""
+        """Return an upper bound of the operations that the registry lacks and that are no longer retained."""
         pruned: RetainedOperation | None = txn.row("meta", PRUNED)
         if pruned is None or not _lacks(state, pruned):
             return 0
         return pruned["sequence"] - _known_up_to(state, pruned)
 
     def step(self) -> bool:
-        """Move some writes back; returns whether there may be more. Raises Contradiction, which ends the rewind, and
-        DamagedRow, which changes nothing."""
+        """Move one batch of lost writes from `retained` back into the queue, and return whether there may be more.
+
+        Raises Contradiction, which ends the rewind, or DamagedRow, which changes nothing.
+        """
         read = self._store.read()
         state: RewindState | None = read.row("meta", _STATE)
         if state is None:
@@ -157,7 +168,8 @@ class Rewind:
                 command["number"] = number
             if (registered := self._catalogue.registered(txn, write.uuid)) is not None:
                 command["created_at"] = registered["created_at"]  # earlier than ours, if this clock was ahead
-        if command["op"] == "delete_image" and ack.get("rotated"):  # it must not pass for the end of its server
+        # the registry must not conclude that the server is gone
+        if command["op"] == "delete_image" and ack.get("rotated"):
             command["rotated"] = True
         sent = unpack(write.payload or b"")
         if command["op"] == "update_image" and "base_version" in sent:  # it includes this zone's own earlier changes
@@ -193,22 +205,24 @@ class Rewind:
 
     @staticmethod
     def reoffers(txn: Txn) -> list[Reoffer]:
-        """The last REOFFERS_MAX rewinds."""
+        """Return summaries of the last REOFFERS_MAX times that writes were requeued for a restored registry."""
         return txn.row("meta", _REOFFERS) or []
 
 
 def _lacks(state: RewindState, row: RetainedOperation) -> bool:
-    """Whether the registry lacks the operation of a retained row."""
+    """Return whether the restored registry lacks the operation of a retained row."""
     return row["ordinal"] >= state["known_from"] and row["sequence"] > _known_up_to(state, row)
 
 
 def _contradicts(state: RewindState, row: RetainedRow) -> bool:
-    """Whether a retained row is the registry's last operation of the session, with another hash."""
+    """Return whether a retained row has the sequence of the registry's last operation in the session, but another
+    hash.
+    """
     return (row["session"], row["sequence"]) == (state["session"], state["last"]) and row["hash"] != state["last_hash"]
 
 
 def _known_up_to(state: RewindState, row: RetainedOperation) -> int:
-    """The last sequence that the registry has of a retained row's session."""
+    """Return the last sequence that the registry has reported for a retained row's session; 0 if it reported none."""
     own: EarlierSession = {"session": state["session"], "last_sequence": state["last"]}
     for known in (state["follows"], own):
         if known is not None and known["session"] == row["session"]:

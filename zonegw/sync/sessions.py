@@ -5,7 +5,7 @@ acknowledged, or more than were sent, this gateway's store was rolled back or cl
 epoch the registry may have fewer because it was restored from a backup; the missing writes are sent again (`rewind`).
 
 Without a new epoch, a registry whose own disks were rolled back would end every session. So there is no handshake with
-a registry that lacks what this zone has seen (`history`); this zone goes on as if the registry were away.
+a registry that lacks what this zone has seen (`history`); this zone treats such a registry as unreachable.
 """
 
 import logging
@@ -35,7 +35,7 @@ class SessionLost(Exception):
 
 
 class Link(Protocol):
-    """What a session needs of the uplink."""
+    """The part of the uplink that `Sessions` uses."""
 
     async def position(self) -> Position | None: ...
 
@@ -45,7 +45,7 @@ class Link(Protocol):
 
 
 class Sessions:
-    """The sessions of one gateway, one after the other."""
+    """Manages the gateway's session with the registry: handshakes, ID block requests, and replacing a lost session."""
 
     def __init__(self, db: Database, history: History, link: Link, new_uuid: Callable[[], UUID]) -> None:
         self._store = db.store
@@ -58,29 +58,32 @@ class Sessions:
         self._new_uuid = new_uuid
         self._opened = False
         self._grant_at = 0.0
-        # Operations that may be unanswered; 0 if the registry takes one batch at a time.
+        # How many operations may await their response; 0 if the registry accepts only one batch at a time.
         self.window = 0
         self.grant_error: str | None = None
         self.rewind = Rewind(db.store, db.queue, db.catalogue, db.config.limits)
         self.parking = Parking(db.store, db.queue, db.catalogue, db.config.limits)
 
     def reopen(self) -> None:
-        """Repeat the handshake before anything else is sent."""
+        """Require a new handshake before any more writes are sent."""
         self._opened = False
 
     def has_entered(self, epoch: int) -> bool:
-        """Whether the handshake was done in `epoch`, and the writes that the epoch lacks are back in the queue."""
+        """Return whether the session has had its handshake in `epoch` and has requeued the writes that the epoch lacks.
+
+        Before the first handshake, this is True for every epoch.
+        """
         read = self._store.read()
         session = self._queue.session(read)
         return session is None or (session.epoch in (0, epoch) and not self.rewind.is_under_way(read))
 
     def entered_at(self) -> Position | None:
-        """Up to where the registry had changes when the session entered its epoch; None before the first handshake."""
+        """Return the registry's position at the first handshake in the session's epoch; None before any handshake."""
         session = self._queue.session(self._store.read())
         return None if session is None or session.epoch == 0 else (session.epoch, session.entered_revision)
 
     async def open(self) -> Session:
-        """The current session, after its handshake and with IDs on hand. Raises SessionLost."""
+        """Return the current session, after any due handshake, rewind and refill of the ID pool. Raises SessionLost."""
         await self._history.settle()
         session = self._session()
         if not self._opened:
@@ -95,13 +98,20 @@ class Sessions:
         return session
 
     async def keep_open(self, session: Session) -> bool:
-        """`open` while batches are in flight; False if a handshake is due, which must wait for their answers."""
+        """Refill the ID pool while batches are in flight, and return whether more batches may be sent.
+
+        False means that a handshake or history check is due, which must wait for the outstanding responses.
+        """
         if self._opened and not self._history.is_doubtful:
             await self._fill_pool(session)
         return self._opened and not self._history.is_doubtful
 
     async def compare(self, session: Session) -> int:
-        """Do the handshake; returns the last sequence that the registry applied. Raises SessionLost."""
+        """Perform the session handshake, and return the last sequence that the registry has applied.
+
+        In a new epoch, this seals the ID blocks and starts a rewind. Raises SessionLost if the session was fenced or
+        has diverged.
+        """
         await self._store.durable()
         seen = self._history.position()
         position = await self._link.position()
@@ -186,7 +196,7 @@ class Sessions:
         return self._ids.wanted(read, waiting=self._queue.depth(read))
 
     async def _fill(self, session: Session, size: int) -> None:
-        """Get one block. Raises ValueError for an unusable one."""
+        """Request one ID block from the registry and add it to the pool. Raises ValueError if the block is unusable."""
         grant = await refusing_fence(
             self._link.grant_block(
                 gateway=self._config.gateway, session=session.uuid, size=size, token=session.token or 0
@@ -196,8 +206,11 @@ class Sessions:
             self._ids.add(txn, grant["first"], grant["last"], grant["token"])
 
     def lose(self, reason: str) -> None:
-        """Seal the IDs, have all pending writes parked, and begin a new session, in one transaction whose size does not
-        depend on the length of the queue."""
+        """Give up the lost session: seal the ID blocks, schedule all pending writes for parking, and start a new
+        session.
+
+        This is one transaction, whose size does not depend on the length of the queue.
+        """
         session = self._session()
         with self._store.transaction() as txn:
             lost_ids = self._ids.seal(txn, reason)
@@ -230,7 +243,7 @@ class Sessions:
 
 
 async def refusing_fence(call: Awaitable[Any]) -> Any:
-    """The result of `call`. Raises SessionLost if the registry fenced the session."""
+    """Await a registry call, and convert a refusal for a fenced or diverged session into SessionLost."""
     try:
         return await call
     except RegistryRefused as refused:

@@ -20,11 +20,13 @@ _LENGTH_BYTES = 4
 
 
 class SpoolLost(Exception):
-    """A run is missing or damaged."""
+    """A file of the spool is missing or corrupt."""
 
 
 class Spool:
-    """The runs with one `name` in `directory`, numbered from 0. All methods block."""
+    """An external merge sort, whose sorted runs are the files `name`.0, `name`.1, … in `directory`. All methods
+    block.
+    """
 
     def __init__(self, directory: Path, name: str) -> None:
         self._directory = directory
@@ -32,7 +34,7 @@ class Spool:
         self._decompress = zstandard.ZstdDecompressor().decompress
 
     def write(self, run: int, records: list[bytes]) -> None:
-        """Sort the records, and store them durably. Raises StorageFull."""
+        """Sort the records in place, and store them durably as the run with this number. Raises StorageFull."""
         records.sort()
         compress = zstandard.ZstdCompressor(level=1, write_checksum=True).compress
         ends = list(accumulate(map(len, records), initial=0))
@@ -52,7 +54,7 @@ class Spool:
             raise StorageFull(f"{self._directory} can't be written ({error.strerror}); free space there") from error
 
     def merged(self, runs: int) -> Iterator[list[bytes]]:
-        """The records of the first `runs` in order, some megabytes at a time. Raises SpoolLost."""
+        """Merge the first `runs` runs, and yield their records in order, some megabytes at a time. Raises SpoolLost."""
         # The last record read of each run, and where its next block is. No unread record is below the lowest of them.
         heads = [(b"", run, 0) for run in range(runs)]
         pool: list[bytes] = []
@@ -71,7 +73,10 @@ class Spool:
             del pool[:count]
 
     def _block(self, run: int, offset: int) -> tuple[list[bytes], int]:
-        """No file stays open: there may be more runs than file descriptors."""
+        """Read the block at `offset` of a run, and return its records (none at the end) and the next block's offset.
+
+        The file is closed each time, because there may be more runs than file descriptors.
+        """
         try:
             with self._file(run).open("rb") as file:
                 file.seek(offset)

@@ -31,7 +31,10 @@ from zonegw.sync.zones import Zones
 
 
 class Sync(Subsystem):
-    """`holder` has the gateway's certificate."""
+    """The subsystem that sends this zone's writes to the registry and follows its changefeed.
+
+    `holder` has the gateway's certificate.
+    """
 
     OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s", *LINK_FIGURES)
 

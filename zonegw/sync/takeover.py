@@ -1,4 +1,4 @@
-"""What the takeover of a Glance asks of the registry (`raftreg.state.imports`). Nothing of it is queued."""
+"""The registry requests for importing an existing Glance's images (`raftreg.state.imports`). They bypass the queue."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
@@ -9,12 +9,15 @@ from raftreg.client.client import Client
 from raftreg.errors import OutcomeUnknown
 from zonegw.records import Location, Refused
 
-# Of a batch whose answer did not come in time: a long import should outlast a stall of the registry.
+# Retries of a batch whose response timed out: a long import should outlast a stall of the registry.
 _REPETITIONS = 2
 
 
 class Step(TypedDict):
-    """`differs` names what a merged or existing image has otherwise than the record."""
+    """The registry's result for one image of an import operation.
+
+    `differs` lists the fields in which a merged or existing image differs from the submitted record.
+    """
 
     uuid: str
     number: int | None
@@ -32,7 +35,10 @@ Result = Done | Refused
 
 
 class Unfinished(TypedDict):
-    """An imported image with its locations in this zone. `state` says what users have done with it since."""
+    """An image whose import from Glance is not final yet, with its locations in this zone.
+
+    `state` shows whether users have changed or deleted it since.
+    """
 
     uuid: str
     number: int
@@ -43,7 +49,11 @@ class Unfinished(TypedDict):
 
 
 class Takeover:
-    """Each call can be repeated, and returns one result for each item. All raise RegistryAway, RegistryRefused."""
+    """The client for importing an existing Glance's images into the registry.
+
+    Each write can be repeated safely, and returns one result per item. Each call may raise RegistryAway or
+    RegistryRefused.
+    """
 
     def __init__(self, client: Client, zone: str, translated: Callable[[], AbstractContextManager[None]]) -> None:
         self._client = client
@@ -51,7 +61,10 @@ class Takeover:
         self._translated = translated
 
     async def put(self, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
-        """Create, update or merge images. An item is {"image": record, "mark": a digest of it}."""
+        """Import images into the registry, which creates, updates or merges them.
+
+        An item is {"image": the record, "mark": a digest of the record}.
+        """
         return await self._send("import_image", items, dry_run=dry_run)
 
     async def withdraw(self, uuids: Iterable[str], *, force: bool = False) -> list[Result]:
@@ -59,11 +72,14 @@ class Takeover:
         return await self._send("withdraw_import", ({"uuid": uuid.lower(), "force": force} for uuid in uuids))
 
     async def finish(self, items: Iterable[Mapping[str, Any]]) -> list[Result]:
-        """Make imports final. An item is {"uuid", "keys": {key of borrowed data: their key as owned data}}."""
+        """Make imports final, so that the zone owns the data which it has so far borrowed from Glance.
+
+        An item is {"uuid": the image, "keys": {key as borrowed data: key as owned data}}.
+        """
         return await self._send("finish_import", ({**item, "uuid": item["uuid"].lower()} for item in items))
 
     async def unfinished(self, after: str | None = None) -> AsyncIterator[Unfinished]:
-        """The imports of this zone that are neither finished nor withdrawn, by UUID."""
+        """Yield this zone's imports that are neither finished nor withdrawn, ordered by UUID."""
         with self._translated():
             async for one in self._client.unfinished_imports(self._zone, after):
                 yield cast("Unfinished", one)

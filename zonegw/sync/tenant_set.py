@@ -19,14 +19,19 @@ _KEY = learnt.TENANTS_ROW
 
 
 class TenantSet:
-    """Compares the configured set with the one that the catalogue holds."""
+    """Tracks which tenants' images the catalogue holds, compared with the configured tenants. An empty set means
+    all.
+    """
 
     def __init__(self, wanted: Tenants, *, query_max_bytes: int) -> None:
         self._wanted = wanted
         self._query_max_bytes = query_max_bytes
 
     def want(self, wanted: Tenants) -> None:
-        """For a zone that learns its projects, whose set depends on the registry's feature level."""
+        """Replace the set of tenants that the catalogue should hold.
+
+        With `registry.learn_tenants`, this set depends on the registry's feature level.
+        """
         self._wanted = wanted
 
     @property
@@ -34,29 +39,35 @@ class TenantSet:
         return not self._wanted
 
     def holds_all(self, txn: Txn) -> bool:
-        """Whether the catalogue is one of all images, and no change of that has begun."""
+        """Return whether the catalogue holds the images of all tenants, and no change of the tenant set is in
+        progress.
+        """
         return self._noted(txn) == (frozenset(), None)
 
     def needs_bootstrap(self, txn: Txn) -> bool:
-        """Whether the configured set can be reached only by a new bootstrap."""
+        """Return whether the configured tenants have changed in a way that requires a new bootstrap of the
+        catalogue.
+        """
         held, filling = self._noted(txn)
         return (held, filling) != (self._wanted, None) and self.widened_from(txn) is None
 
     def widened_from(self, txn: Txn) -> Tenants | None:
-        """The set that the catalogue holds, if a back-fill is enough to reach the configured one."""
+        """Return the tenants that the catalogue holds if a back-fill can extend them to the configured set, else
+        None.
+        """
         held, filling = self._noted(txn)
         grew = bool(held) and held != self._wanted and (not self._wanted or held < self._wanted)
         fits = query_bytes(held) + query_bytes(self._wanted) <= self._query_max_bytes
         return held if grew and fits and filling in (None, self._wanted) else None
 
     def begin(self, txn: Txn) -> None:
-        """Record that the catalogue may contain a part of the configured set from now on."""
+        """Record that the catalogue is changing to the configured tenants, and may hold only a part of their images."""
         held, filling = self._noted(txn)
         if held != self._wanted or filling is not None:
             txn.put_row("meta", _KEY, {"held": sorted(held), "filling": sorted(self._wanted)})
 
     def done(self, txn: Txn) -> None:
-        """Record that the catalogue holds the configured set."""
+        """Record that the catalogue now holds all images of the configured tenants."""
         txn.put_row("meta", _KEY, {"held": sorted(self._wanted), "filling": None})
         if learnt.MARK not in self._wanted:
             learnt.forget_all(txn)

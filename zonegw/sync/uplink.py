@@ -1,8 +1,8 @@
-"""The uplink: this gateway's link to the registry, and the only module that talks to it.
+"""The uplink: this gateway's link to the registry, through which its subsystems send their requests.
 
 Heartbeats test the link in the background. After `heartbeat_failures_max` failures in a row the link counts as down:
-requests of clients do not try it until a heartbeat succeeds. The leader answers that one; while the link is up,
-followers and observers do.
+client requests don't use it until a heartbeat succeeds. That heartbeat goes to the leader; while the link is up,
+followers and observers respond to heartbeats.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFou
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 _DOUBLINGS_MAX = 8
-# On a link that is down, the client's own deadline comes so much earlier: its error names the cause.
+# While the link is down, the client's own deadline expires this much earlier, because its error names the cause.
 _REASON_S = 0.5
 
 _REPORTED = ("staleness_s", "queue_depth", "queue_oldest_s", "parked", "runway_s", "ids_on_hand", "unregistered_images")
@@ -74,11 +74,11 @@ LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_byt
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
 StatusSource = Callable[[], dict[str, Any]]
-"""Returns the gateway's status document."""
+"""A function that returns the gateway's status document."""
 
 
 def _registry_client(config: Config, holder: Holder | None) -> Client:
-    """The client for the registry that `config` names."""
+    """Create the client for the registry that `config` names."""
     tls = config.tls
     limits = config.limits
     context = (holder or Holder(tls)).api_client_context() if tls else None
@@ -99,13 +99,19 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
 
 
 async def renewed_certificate(config: Config, holder: Holder) -> bytes:
-    """Ask the registry. Each gateway of a group does so for its own copy, also while it has no uplink."""
+    """Request a renewed certificate for this gateway from the registry.
+
+    Each gateway of a group renews its own copy, even while it has no uplink.
+    """
     async with _registry_client(config, holder) as client:
         return await client.renewed_certificate()
 
 
 def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneReport | None:
-    """What the registry's console shows of this zone. The lease must not depend on it, so a failure gives None."""
+    """Build the zone's status report for a heartbeat, which the registry's console shows.
+
+    A failure is logged and returns None, because the lease must not depend on the report.
+    """
     try:
         document = status()
         figures = {
@@ -116,7 +122,7 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
         group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
         names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
-        if len(offered := ",".join(stores)) <= STORES_CHARS_MAX:  # a part of them would get correct rules refused
+        if len(offered := ",".join(stores)) <= STORES_CHARS_MAX:  # a truncated list would get valid rules refused
             figures["stores"] = offered
         return msgspec.convert(
             {"state": document["state"], "every_s": every_s, "errors": names, **figures, **group}, ZoneReport
@@ -127,8 +133,11 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
 
 
 class Uplink:
-    """The link of one gateway. If that of the group's last leader `was_up`, so is this one until a heartbeat fails.
-    Without the machine's `holder`, it knows neither revocations nor renewals."""
+    """A gateway's connection to the registry, with heartbeats that track whether the link is up.
+
+    With `was_up`, the link starts as up, as it was at the group's previous leader, until a heartbeat fails. Without the
+    machine's `holder`, the link sees neither certificate revocations nor renewals.
+    """
 
     def __init__(
         self, config: Config, client: Client | None = None, *, holder: Holder | None = None, was_up: bool = False
@@ -153,7 +162,7 @@ class Uplink:
         self._pause_s = 0.0
         # The feature level in force; 0 until the first heartbeat.
         self.level = 0
-        # That of the latest position.
+        # The cluster ID that came with the latest position.
         self.cluster_id: str | None = None
         self._unanswered_since: float | None = None
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
@@ -191,25 +200,32 @@ class Uplink:
 
     @property
     def up(self) -> bool:
-        """Whether to try requests that a client waits for."""
+        """Whether heartbeats show the registry as reachable, so that requests which a client waits for should be
+        tried.
+        """
         return self._failures < self._limits.heartbeat_failures_max
 
     def unanswered_s(self) -> float:
-        """Seconds since the first heartbeat after the last successful one was sent; 0 if none was sent since."""
+        """Return the seconds since the first heartbeat after the last successful one was sent; 0 if none was sent
+        since.
+        """
         return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
 
     def expect_zones(self, count: int) -> None:
-        """Be as patient as a cloud of so many zones needs. Each heartbeat corrects the number."""
+        """Scale the timeouts for a cloud with `count` zones. Heartbeat responses keep the count up to date."""
         if (slack_s := cloud_size.slack_s(count)) != self._slack_s:
             self._slack_s = self._client.endpoints.slack_s = slack_s
 
     @property
     def slack_s(self) -> int:
-        """What the size of the cloud adds to timeouts; 0 in a small one."""
+        """The seconds that are added to timeouts in a cloud with many zones; 0 in a small cloud."""
         return self._slack_s
 
     async def _turn_to_start(self) -> None:
-        """In a large cloud, try one connection first. If it is slow, many zones may be starting: wait a random time."""
+        """Delay the first requests by a random time if the cloud is large and a trial request to the registry is slow.
+
+        A slow response suggests that many zones are starting at once.
+        """
         if self._start_at is None and self._slack_s:
             async with self._knocking:
                 if self._start_at is None:
@@ -220,6 +236,7 @@ class Uplink:
             await asyncio.sleep(wait_s)
 
     async def _knock(self) -> float:
+        """Send a trial request, and return how many seconds to wait before connecting: 0 unless it was slow."""
         began = age_now()
         with suppress(errors.RegistryError):
             await self._client.request("GET", "/healthcheck", deadline_s=self._limits.uplink_attempt_s)
@@ -233,7 +250,7 @@ class Uplink:
         await self._client.close()
 
     async def probe(self, status: StatusSource | None = None) -> None:
-        """Register once, then send heartbeats, with a report from the gateway's `status`; never returns."""
+        """Register the gateway, then send heartbeats with a report built from `status`. Runs until cancelled."""
         await self._turn_to_start()
         while True:
             if self._unanswered_since is None:
@@ -252,8 +269,11 @@ class Uplink:
             await asyncio.sleep(self._next_beat_s())
 
     def _next_beat_s(self) -> float:
-        """In a large cloud zones get out of step, and back off while their link is down: their attempts alone would
-        keep a registry overloaded."""
+        """Return the seconds to wait before the next heartbeat.
+
+        A large cloud adds jitter, and backoff while the link is down: the zones' attempts alone would keep a registry
+        overloaded.
+        """
         if not self._slack_s:
             return self._interval_s()
         if self.up:
@@ -265,7 +285,10 @@ class Uplink:
         return max(self._limits.heartbeat_interval_s, self._pause_s)
 
     def _beat_max_s(self) -> float:
-        """A heartbeat may need a new connection, which takes two round trips. On a link that is down, it registers."""
+        """Return the timeout of a heartbeat in seconds.
+
+        It allows two round trips for a new connection or, while the link is down, the time to register again.
+        """
         if not self.up:
             return self._limits.uplink_deadline_s + 4 * self._slack_s
         deadline_s = self._limits.heartbeat_deadline_s
@@ -276,7 +299,8 @@ class Uplink:
             zone = self._config.zone
             gateway = self._config.gateway
             if not self._registered:
-                if not self._slack_s:  # the next request registers it too, and a crowd should need few commits
+                # the next request registers the zone too, and a mass start should need few commits
+                if not self._slack_s:
                     await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
@@ -286,8 +310,10 @@ class Uplink:
     async def _heartbeat(
         self, deadline_s: float | None = None, report: ZoneReport | None = None, *, is_regular: bool = False
     ) -> Position | None:
-        """Renew the lease. Returns up to where the peer that answers has changes, at least, if it can tell. That is the
-        leader, unless the heartbeat `is_regular`."""
+        """Renew the gateway's lease, and return a lower bound of the responding peer's position; None if it is unknown.
+
+        The leader responds, but a follower or observer may do so if `is_regular` is set.
+        """
         asked = age_now()
         zone = self._config.zone
         gateway = self._config.gateway
@@ -332,19 +358,21 @@ class Uplink:
             logger.warning("the registry can't be reached: %s", error)
 
     async def position(self) -> Position | None:
-        """Up to where the registry's leader has changes, at least. None: it can't tell yet."""
+        """Send a heartbeat to the registry's leader, and return a lower bound of its position; None if not known
+        yet.
+        """
         with _translated():
             return await self._heartbeat()
 
     async def confirmed_position(self) -> Position:
-        """Up to where the registry has changes, confirmed by a majority of its voters."""
+        """Fetch the registry's current position (epoch, revision) with a read that a quorum confirms."""
         with _translated():
             async for chunk in self._client.bootstrap(chunk_rows=1):
                 return _position(chunk["start"])
         raise RegistryAway("the registry did not tell its position")
 
     async def open_session(self, handshake: Handshake) -> HandshakeAnswer:
-        """The session handshake."""
+        """Send the session handshake to the registry, and return its response."""
         if self._holder is not None and (own := self._holder.revocation("gateway", self._config.gateway, 0)):
             # Offered later, the revocation of an earlier certificate would fence the session of the present one.
             await self.offer_revocations([own])
@@ -352,7 +380,9 @@ class Uplink:
             return cast("HandshakeAnswer", await self._client.open_session(**handshake))
 
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
-        """One result per operation, in order; they are not checked."""
+        """Send a batch of session operations to the registry, and return their results in order, without validating
+        them.
+        """
         with _translated():
             try:
                 results = await self._client.session_operations(session, operations, gateway=self._config.gateway)
@@ -368,12 +398,14 @@ class Uplink:
             return {"first": block["first"], "last": block["last"], "token": block["token"]}
 
     async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
-        """The status of each image, in order."""
+        """Fetch the deletion status of each image from the registry, in the order of `images`."""
         with _translated():
             return [answer["fate"] for answer in await self._client.deletion_statuses(images)]
 
     async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
-        """What speaks for or against the deletion of each of this zone's copies, in order."""
+        """Fetch the registry's facts that decide whether each of this zone's copies may be deleted, in the order of
+        `copies`.
+        """
         with _translated():
             zone = self._config.zone
             with suppress(errors.NotFound):  # a registry of an older release
@@ -384,24 +416,28 @@ class Uplink:
             return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
 
     async def offer_copy(self, image: Image, *, is_deleted: bool) -> None:
-        """Register the image's locations again, which are all in this zone."""
+        """Register this zone's copy of an image again with a registry that has lost it. All locations must be in this
+        zone.
+        """
         with _translated():
             zone = self._config.zone
             await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
 
     async def kept_copies(self) -> AsyncIterator[list[Image]]:
-        """The deleted images of which this zone keeps a copy by rule. A registry of an older release knows none."""
+        """Yield pages of the deleted images of which this zone retains a copy by rule. An older registry reports
+        none.
+        """
         with _translated(), suppress(errors.NotFound):
             async for images in self._client.kept_copies(self._config.zone):
                 yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
 
     async def project(self, project: str) -> Project:
-        """What the project owns in all zones, and its quota at the registry."""
+        """Fetch the project's usage across all zones, and its quota, from the registry."""
         with _translated():
             return await self._client.project(project)
 
     async def image(self, uuid: str) -> Image | None:
-        """The image as the registry has it now; None if it has none with this UUID, or only a deleted one."""
+        """Fetch the current version of an image from the registry; None if it doesn't exist or is deleted."""
         with _translated():
             try:
                 return cast("Image", await self._client.get_image(uuid))
@@ -419,7 +455,7 @@ class Uplink:
         return None
 
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
-        """The images that have data under these keys, by key."""
+        """Look up in the registry which image owns each data key. Keys without an image are omitted from the result."""
         with _translated():
             found = await self._client.images_with_data(keys)
             return {key: image for key, image in zip(keys, found, strict=True) if image is not None}
@@ -427,7 +463,12 @@ class Uplink:
     async def set_places(
         self, places: Mapping[str, list[str] | None], others: list[str]
     ) -> dict[str, dict[str, Place]]:
-        """Report the IDs of this zone's stores. Returns its places, those of zones that share one, and of `others`."""
+        """Report the IDs that identify the storage behind this zone's data stores, so that shared storage can be
+        detected.
+
+        Returns these records by zone and data store: for this zone, for zones that share storage with it, and for the
+        zones in `others`.
+        """
         with _translated():
             return await self._client.set_places(self._config.zone, places, others)
 
@@ -439,19 +480,23 @@ class Uplink:
     async def set_doubts(
         self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
     ) -> None:
-        """Replace what this zone knows against its copies, and when it has verified its stores."""
+        """Replace this zone's health report on its copies in the registry, with the times its data stores were
+        verified.
+        """
         with _translated():
             await self._client.set_doubts(
                 self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified
             )
 
     async def record_drill(self, backup: str, failure: str | None) -> None:
-        """Record that this backup has booted in this zone, or why it has not."""
+        """Report the result of a restore drill to the registry: `backup` has booted in this zone, unless `failure` is
+        given.
+        """
         with _translated():
             await self._client.record_drill(self._config.zone, backup, failure)
 
     async def report_servers(self, findings: list[Finding], last_run_us: int | None) -> None:
-        """Pass on what this zone's backup runs have found."""
+        """Send the findings of this zone's server backup runs, and the time of the last run, to the registry."""
         with _translated():
             await self._client.report_servers(self._config.zone, findings, last_run_us)
 
@@ -466,26 +511,34 @@ class Uplink:
             await self._client.report_holdings(self._config.zone, holdings)
 
     async def directory(self, known: str | None) -> Directory:
-        """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
+        """Fetch the zones with their gateways' endpoints, and the list's digest. The list is None if its digest is
+        `known`.
+        """
         if self._slack_s and not self.up:
             raise RegistryAway("in a large cloud, the zones are read once the link is up")
         with _translated():
             return await self._client.directory(known)
 
     async def reach(self) -> None:
-        """Raise RegistryAway or RegistryRefused unless the registry answers a linearizable read."""
+        """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it
+        doesn't.
+        """
         with _translated():
             await self._client.request("GET", "zones", params={"limit": 1})
 
     async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
-        """The revocations that any peer has, unchecked; None if no peer answers. Several are asked: a stolen one would
-        leave out its own."""
+        """Fetch the certificate revocations of several registry peers, unverified; None if no peer responds.
+
+        One peer is not enough, because a compromised peer would omit its own revocation.
+        """
         await self._turn_to_start()
         deadline_s = self._limits.uplink_deadline_s + self._slack_s
         return await self._client.revocations_of_all(deadline_s, spare_leader=spare_leader)
 
     async def offer_revocations(self, known: list[Revocation]) -> dict[Revocation, str]:
-        """Send those that the registry lacks, as after a restore. Returns the refused ones with the reasons."""
+        """Send the registry the `known` revocations that it lacks, as after a restore. Return those it refused, with
+        reasons.
+        """
         refused = {}
         with _translated():
             there = {(one.role, one.name): one.issued_until for one in await self._client.revocations()}
@@ -504,7 +557,7 @@ class Uplink:
         return refused
 
     async def metadefs(self) -> list[Metadef]:
-        """All namespaces of metadata definitions."""
+        """Fetch all namespaces of metadata definitions from the registry."""
         with _translated():
             try:
                 return cast("list[Metadef]", [*(await self._client.metadefs()).values()])
@@ -512,7 +565,7 @@ class Uplink:
                 return []  # a registry of an older release, which has none
 
     async def metadef(self, namespace: str) -> Metadef | None:
-        """A namespace of metadata definitions as the registry has it now."""
+        """Fetch a namespace of metadata definitions from the registry; None if it doesn't exist."""
         with _translated():
             try:
                 return await self._client.metadef(namespace)
@@ -527,7 +580,7 @@ class Uplink:
             return done["revision"]
 
     async def bootstrap(self, on_failure: OnFailure | None = None) -> AsyncIterator[BootstrapChunk]:
-        """All images of the configured tenants."""
+        """Yield all images of the configured tenants from the registry, in chunks."""
         with _translated():
             async for chunk in self._client.bootstrap(wanted=self._wanted, on_failure=on_failure):
                 images = cast("list[Image]", chunk["images"])
@@ -538,20 +591,27 @@ class Uplink:
         return self._client.feed_progress
 
     def want(self, learnt: frozenset[str] | None) -> None:
-        """Choose the filter of the next changefeed: that of this zone with these projects, or None for all images."""
+        """Set the filter of the next changefeed to this zone's images plus the `learnt` projects; None selects all
+        images.
+        """
         zone = None if learnt is None else self._config.zone
         self._wanted = replace(self._wanted, tenants=learnt or frozenset(), zone=zone)
 
     def shows(self, image: Access) -> bool:
-        """Whether the image belongs to the configured tenants or is replicated here, so that the feed has it."""
+        """Return whether the changefeed includes the image, as it does for the zone's tenants and for replicas in this
+        zone.
+        """
         is_new_here = self._wanted.zone is not None and "home_zone" not in image
         return is_new_here or self._wanted.shows(image)
 
     async def changes(
         self, position: Position, widened_from: frozenset[str] | None = None, *, brief: bool = False
     ) -> AsyncGenerator[FeedMessage, None]:
-        """The changefeed after `position`. If the tenant set was `widened_from` a smaller one, the images that this
-        adds come first, as "image", then "filled". Raises FeedGone if a resync is needed."""
+        """Yield the changefeed's messages after `position`. Raises FeedGone if a resync is needed.
+
+        If `widened_from` gives an earlier, smaller tenant set, the added tenants' images come first as "image"
+        messages, followed by "filled". With `brief`, markers replace this gateway's own changes.
+        """
         known = None if widened_from is None else FeedFilter(tenants=widened_from)
         after = str(wire.Cursor(*position))
         await self._turn_to_start()
@@ -570,7 +630,7 @@ class Uplink:
 
 
 def _describe_failed_heartbeat(error: Exception) -> str:
-    """Return the reason for the status. An unknown outcome would suggest that a tenant's write is in doubt."""
+    """Describe a heartbeat's failure for the status, without wording that suggests an uncertain write by a tenant."""
     if isinstance(error.__cause__, errors.OutcomeUnknown):
         return f"no response to a heartbeat: {error.__cause__.message.removesuffix('; it may have been applied')}"
     return str(error) or "no answer in time"

@@ -1,10 +1,9 @@
-"""Zones: the addresses of other zones' gateways, from the registry. They are stored, so that a restart needs no
-registry.
+"""Fetches the addresses of other zones' gateways from the registry, and stores them so that a restart works offline.
 
-A changed zone comes with the changefeed. If each gateway then read all zones, the leader's work would grow with the
+The changefeed delivers each changed zone. If each gateway then read all zones, the leader's work would grow with the
 square of their number. But the feed may come from an observer, which is trusted less than the leader. So only the
-leader's list says that a zone is retired, and now and then it replaces all that the feed has brought. The
-leader sends the list only if its digest differs from that of the stored one.
+leader's list can mark a zone as retired, and that list periodically replaces all that the feed has delivered. The
+leader sends the list only if its digest differs from the stored digest.
 """
 
 import asyncio
@@ -27,20 +26,22 @@ from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 logger = logging.getLogger(__name__)
 
 _KEY = b"zones"
-_DIGEST_KEY = b"zones_digest"  # the registry's digest of the last list, and the `_mark` of what was stored of it
-_decoded: dict[bytes | None, dict[str, list[str]]] = {}  # the last row: that of 5,000 zones takes milliseconds
+# The row with the registry's digest of the last list, and the `_mark` of the rows stored from that list.
+_DIGEST_KEY = b"zones_digest"
+# A cache of the last decoded row, because decoding 5,000 zones takes milliseconds.
+_decoded: dict[bytes | None, dict[str, list[str]]] = {}
 FEED_TRUSTED_PERIODS = 20
-"""While the changefeed is current, the list is read only once in so many periods of `zones_refresh_s`."""
+"""The periods of `zones_refresh_s` between two reads of the zone list, while the changefeed is current."""
 
 
 class Source(Protocol):
-    """The registry's list of zones."""
+    """The part of the uplink that fetches the registry's list of zones."""
 
     async def directory(self, known: str | None) -> Directory: ...
 
 
 def known_zones(txn: Txn) -> dict[str, list[str]]:
-    """The URLs of the gateways, by zone. Don't change them."""
+    """Return the stored gateway URLs by zone. The result is cached and shared: don't modify it."""
     data = txn.get("meta", _KEY)
     for last, zones in list(_decoded.items()):
         if last == data:
@@ -52,13 +53,13 @@ def known_zones(txn: Txn) -> dict[str, list[str]]:
 
 
 def _mark(txn: Txn) -> bytes:
-    """Changes when the feed, or an older release, changes what is stored."""
+    """Return a hash of the stored zone rows, to detect that the changefeed or an older release has changed them."""
     retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
     return hashlib.sha256(retired + (txn.get("meta", _KEY) or b"")).digest()
 
 
 class Zones:
-    """The zones known here, at the gateway with this name."""
+    """The local directory of all zones and their gateways' URLs. `gateway` is this gateway's own name."""
 
     def __init__(self, store: Store, source: Source, limits: Limits, gateway: str = "") -> None:
         self._gateway = gateway
@@ -68,29 +69,30 @@ class Zones:
         self._source = source
         self._limits = limits
         self._doubted = asyncio.Event()
-        # List and feed overtake each other. The zones that the feed has brought since the last list was asked for:
+        # The list and the feed can overtake each other. These zones came from the feed since the list was last
+        # requested:
         self._taken: dict[str, tuple[int, list[str]]] = {}  # version and endpoints
         self._listed_versions: dict[str, int] = {}
 
     def endpoints(self, zone: str) -> list[str]:
-        """URLs of the gateways of `zone`."""
+        """Return the URLs of the gateways of `zone`; an empty list for an unknown zone."""
         return known_zones(self._store.committed()).get(zone, [])
 
     def with_endpoints(self) -> list[str]:
-        """Zones with at least one gateway that serves image data, sorted. Don't change the list."""
+        """Return the sorted names of the zones with a gateway that serves image data. Don't modify the list."""
         known = known_zones(self._store.committed())
         if known is not self._serving[0]:
             self._serving = known, sorted(zone for zone, endpoints in known.items() if endpoints)
         return self._serving[1]
 
     def count(self) -> int:
-        """How many zones are stored."""
+        """Return the number of known zones; 0 if their row is corrupt."""
         with contextlib.suppress(DamagedRow):
             return len(known_zones(self._store.committed()))
         return 0
 
     async def refresh(self) -> None:
-        """Read all zones from the registry."""
+        """Fetch the list of zones from the registry if it has changed, and store it."""
         self._taken = {}
         read = self._store.read()
         digest, mark = read.row("meta", _DIGEST_KEY) or (None, None)
@@ -117,7 +119,10 @@ class Zones:
         await self._store.durable()
 
     def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
-        """The registry can't tell whether they still run, or are earlier names of this gateway."""
+        """Log a warning if other gateway names are registered for this gateway's zone.
+
+        The registry can't determine whether those gateways still run, or are earlier names of this gateway.
+        """
         rivals = sorted({name for name, one in gateways.items() if not one.get("revoked")} - {self._gateway})
         if self._gateway in gateways and rivals != self._rivals:
             self._rivals = rivals
@@ -129,7 +134,7 @@ class Zones:
             )
 
     def take(self, txn: Txn, zone: Any) -> None:
-        """Store a zone of the changefeed, in the transaction of its position."""
+        """Store a zone's record from the changefeed. Call this in the transaction that advances the feed position."""
         with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
             name = msgspec.convert(zone["zone"], str)
             endpoints = _endpoints(zone)
@@ -146,11 +151,11 @@ class Zones:
         return 0 < version <= self._listed_versions.get(name, 0)
 
     def refresh_soon(self) -> None:
-        """The changefeed is not enough to know the zones."""
+        """Schedule a fetch of the full zone list, for cases in which the changefeed doesn't suffice."""
         self._doubted.set()
 
     async def run(self, feed_is_current: Callable[[], bool]) -> None:
-        """Refresh now, when asked to, and regularly; never returns."""
+        """Refresh the zone list at start, after `refresh_soon`, and periodically. Runs until cancelled."""
         while True:
             self._doubted.clear()
             try:

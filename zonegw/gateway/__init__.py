@@ -1,1 +1,1 @@
-"""Puts a gateway together: the parts of its process, the subsystems of its role, its status and its listeners."""
+"""Assembles a gateway: the parts of its process, the subsystems of its role, its status and its listeners."""

@@ -1,4 +1,4 @@
-"""The listeners of a gateway, and the routes that the parts of a `Role` answer there."""
+"""The HTTP listeners of a gateway, and the routes that connect them to the subsystems of a `Role`."""
 
 from collections.abc import Collection
 from functools import partial
@@ -54,7 +54,7 @@ HEADER_MAX_BYTES = 16 * 1024
 HEADERS_MAX = 192
 # The first line of a request: a filter `id=in:` for a page of 1000 images has 39 KB.
 LINE_MAX_BYTES = 60 * 1024
-# The buffer for a body that is not being read yet: thousands of uploads may wait for their places.
+# The buffer for a body that is not being read yet. It is small because thousands of uploads may wait for a slot.
 _WAITING_BODY_BYTES = 16 * 1024
 
 Address = tuple[str, int]
@@ -65,7 +65,10 @@ READS = ("GET", "HEAD")
 
 
 class Listeners:
-    """`address` is where the Images API listens, `interzone_address` where gateways of other zones connect."""
+    """The gateway's HTTP servers for clients, other zones, monitoring and operators.
+
+    `address` is where the Images API listens, and `interzone_address` where gateways of other zones connect.
+    """
 
     def __init__(self, config: Config, machine: Machine, connections: Connections) -> None:
         self._config = config
@@ -141,8 +144,10 @@ class Listeners:
     # Start and stop.
 
     async def start(self, status: Status, *, images: Routes, interzone: Routes, operators: Routes) -> None:
-        """Listen to clients, to other zones and to monitoring if that is configured, and to operators on a Unix socket
-        in the data directory. Raises OSError."""
+        """Start the Images API, the operators' Unix socket and, if configured, the interzone and monitoring listeners.
+
+        The socket is in the data directory. Raises OSError.
+        """
         config = self._config
         buffer_bytes = min(_WAITING_BODY_BYTES, config.limits.read_buffer_bytes)
         self.address = await self.listen(
@@ -160,8 +165,10 @@ class Listeners:
         await web.SockSite(runner, listen(config.data_dir)).start()
 
     async def listen(self, app: web.Application, address: Address, context: SSLContext | None, **heads: int) -> Address:
-        """Serve one more application; returns its address. `heads` are aiohttp's limits of lines, headers and
-        buffers. Raises OSError."""
+        """Serve `app` at `address`, and return the bound address. Raises OSError.
+
+        `heads` overrides aiohttp's size limits for lines, headers and buffers.
+        """
         limits = self._config.limits
         options: dict[str, Any] = {
             "max_field_size": HEADER_MAX_BYTES,
@@ -184,14 +191,19 @@ class Listeners:
         return host, port
 
     async def stop(self) -> None:
-        """Requests under way get `shutdown_grace_s` at each listener."""
+        """Stop all listeners. Each listener that `listen` started gives its running requests `shutdown_grace_s` to
+        finish.
+        """
         for runner in self.runners:
             await runner.cleanup()
 
 
 def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:
-    """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not. With a
-    `zone`, they refuse once it is retired: that may be the commit for which they have waited."""
+    """Wrap a single gateway's routes in `Store.writer` and a deadline, so that a slow commit suspends only them.
+
+    `but` lists the HTTP methods to leave unwrapped. If `zone` is given, the wrapped handlers refuse requests once it is
+    retired: the commit that they waited for may have recorded the retirement.
+    """
     deadline = WriteDeadline(store)
 
     def writing(route: web.RouteDef) -> web.RouteDef:
@@ -207,7 +219,7 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
                 raise
 
         async def handle(request: web.Request) -> web.StreamResponse:
-            await store.check_commits()  # writes that wait for a hanging disk would take all places from reads
+            await store.check_commits()  # writes that wait for a hanging disk would take all slots from reads
             return await deadline.respond(request, store.writer(answer, request))
 
         return web.route(route.method, route.path, handle, **route.kwargs)

@@ -1,7 +1,7 @@
-"""The parts of a gateway that belong to its machine and last as long as its process: files, cache, logins, metrics.
+"""The parts of a gateway that belong to its machine and live as long as its process: files, cache, logins, metrics.
 
-The parts that work on the zone's database are in `role`. In a group of gateways those are made anew whenever the
-role of the gateway changes.
+The parts that work on the zone's database are in `role`. In a group, those are rebuilt whenever the gateway's role
+changes.
 """
 
 import time
@@ -29,7 +29,7 @@ from zonegw.metrics import GatewayMetrics
 from zonegw.notifications.reports import Reports
 from zonegw.sync.zones import known_zones
 
-# In the table `meta` of a machine's own store: the zone's database is that of a group.
+# The row in `meta` of a machine's local database that marks the machine as a peer of a group.
 GROUP_ROW = b"group"
 
 
@@ -38,8 +38,10 @@ def wall_clock_us() -> int:
 
 
 def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalStore:
-    """This machine's own store. It comes before all other parts: it locks the data directory against a second
-    process. Raises ConfigError."""
+    """Open this machine's local LMDB database. Raises ConfigError.
+
+    Call this before building any other part, because it locks the data directory against a second process.
+    """
     store = LocalStore(config.data_dir / "store", config.limits, sync=sync)
     if config.group is None and store.read().get("meta", GROUP_ROW) is not None:
         store.close()
@@ -59,10 +61,12 @@ def _barbican(config: Config, tokens: KeystoneTokens | None) -> Barbican | None:
 
 
 class Machine:
-    """The defaults are those of a single gateway, whose own `store` is also the zone's database.
+    """The parts of a gateway that outlive role changes: local database, data stores, cache, authentication and metrics.
 
-    A group gives a view of its `zone_rows`, data stores that keep copies, its `seen` tokens, and where to look for data
-    of other zones before those are asked (`siblings`); also the gateway's `name` in it, and how to `ask` its leader.
+    The defaults suit a single gateway, whose local `store` is also the zone's database. A gateway of a group passes a
+    view of the replicated database (`zone_rows`), replicated data stores (`own_stores`), the shared token cache
+    (`seen`), the other gateways' data caches (`siblings`), its own `name` in the group, and the function that sends
+    steps to the leader (`ask`).
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""A gateway in one role: alone, as the leader of its group, or as a follower.
+"""Builds the subsystems of a gateway for one role: single gateway, leader of a group, or follower.
 
 Nothing listens and nothing runs yet: `zonegw.main` adds the listeners and starts `background`, and the simulator of
 `chaos` starts the tasks that it needs.
@@ -44,10 +44,12 @@ logger = logging.getLogger(__name__)
 
 
 class Role:
-    """The subsystems on the zone's database `store`; by default that is the machine's own. The keyword arguments are
-    for simulations: time and randomness."""
+    """The subsystems of a gateway for one role (single, leader or follower), built on the zone's database `store`.
 
-    # The tables of which parts keep something in memory. A follower of a group reports their changes (`row_changed`).
+    `store` defaults to the machine's local database. The keyword arguments let simulations control time and randomness.
+    """
+
+    # The tables that subsystems mirror in memory. A follower of a group reports their changes to `row_changed`.
     FOLLOWED = ("staged", "imports", "uploads", "catalogue", "overlay", "meta")
 
     def __init__(
@@ -105,7 +107,7 @@ class Role:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
-            """Release 0.2.0 had the parts of all subsystems as attributes of this object."""
+            """Look up a deprecated attribute of release 0.2.0 in the subsystem that now has it, and warn."""
             if "status" in vars(self) and not name.startswith("_"):
                 for owner in (*self.subsystems, self.blobs.ledger, self.machine.blobs, self.machine):
                     if hasattr(owner, name):
@@ -127,7 +129,7 @@ class Role:
                     raise
 
     def _recover(self, txn: Txn) -> None:
-        """Bring what earlier processes left behind into order, before the first request."""
+        """Prepare the database for the first request: seal a copy's ID blocks, recover leases, and run migrations."""
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
             lost = self.db.ids.seal(txn, "store identity changed")
@@ -138,7 +140,7 @@ class Role:
         adoption.step(txn, self.db.catalogue, self.config.zone)
 
     def row_changed(self, table: str, key: bytes) -> None:
-        """The leader of the group has changed a row of a table in FOLLOWED."""
+        """Update a follower's in-memory state after the leader has changed a row of a table in FOLLOWED."""
         with suppress(GatewayError), skipped(f"a changed row of {table}"):
             if table == "meta":
                 if key == POSITION_ROW:
@@ -149,7 +151,9 @@ class Role:
                 self.activity.follow(self.store.read(), table, key)
 
     def tasks(self, status: StatusSource | None = None) -> Tasks:
-        """The tasks of all subsystems, and the leader's heartbeats, which report the `status`. Those are no `writer`:
-        a slow disk must not look like a lost link."""
+        """Return the background tasks of all subsystems and, at the leader, the heartbeat task, which reports `status`.
+
+        The heartbeats don't run as a `Store.writer`, because a slow disk must not look like a lost link.
+        """
         tasks = {name: run for subsystem in self.subsystems for name, run in subsystem.tasks().items()}
         return tasks | ({"uplink": partial(self.uplink.probe, status)} if self.store.is_writable else {})

@@ -23,7 +23,7 @@ DEGRADED = "degraded"
 
 
 class Status:
-    """Joins what the subsystems report."""
+    """The gateway's state, health checks, status document and gauges, assembled from the reports of its subsystems."""
 
     def __init__(
         self, db: Database, sync: Sync, stores: OwnStores, background: Background, subsystems: Sequence[Subsystem]
@@ -38,7 +38,7 @@ class Status:
         self._background = background
         self._subsystems = subsystems
         self._started = time.monotonic()
-        # Every answer needs these two. Each is kept with the version of the database in which it was read.
+        # Every response needs these two values. Each is cached with the database version at which it was read.
         self._retired: tuple[object, bool] = None, False
         self._cursor: tuple[object, str] = None, ""
 
@@ -61,7 +61,7 @@ class Status:
         return self.feed.staleness_s()
 
     def cursor(self) -> str:
-        """The feed position that clients read at."""
+        """Return the catalogue's committed feed position as "epoch.revision", or "none" before the first bootstrap."""
         if (version := self.store.version()) != self._cursor[0]:
             position = self.catalogue.position(self.store.committed())
             self._cursor = version, "none" if position is None else f"{position[0]}.{position[1]}"
@@ -82,17 +82,17 @@ class Status:
             ) from None
 
     async def check_health(self) -> None:
-        """Healthy means that the metadata store commits; the registry is not needed for that."""
+        """Raise a GatewayError unless the database can commit. The gateway's health doesn't depend on the registry."""
         await self.store.check_commits()
 
     def checks(self) -> dict[str, Check]:
-        """The checks of /readyz."""
+        """Return the readiness checks for /readyz, by name."""
         return readiness(lambda: self) | {"database": refused_by(self.check_health)}
 
     # Documents.
 
     def document(self) -> dict[str, Any]:
-        """The status as JSON."""
+        """Return the gateway's status document, as a dict that can be serialized to JSON."""
         failures = self._background.failures()
         problems = self.zone_problems()
         document = dict[str, Any]()
@@ -117,7 +117,7 @@ class Status:
         return {name: text for subsystem in self._subsystems for name, text in subsystem.zone_problems().items()}
 
     def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
-        """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
+        """Return the values of the gauges in `zonegw.metrics`, from `document` or else from the current status."""
         document = document or self.document()
         position = self.catalogue.position(self.store.committed())
         limits = self.config.limits
@@ -151,7 +151,9 @@ class Status:
 
 
 def readiness(status: Callable[[], Status]) -> dict[str, Check]:
-    """The checks of /readyz that every gateway has. None needs the registry: a zone that is cut off is ready."""
+    """Return the /readyz checks that every gateway has. They don't contact the registry, so a partitioned zone is
+    ready.
+    """
     return {
         "zone": failing_if(lambda: status().state == zone_end.RETIRED, "this zone is retired"),
         "catalogue": failing_if(
@@ -161,7 +163,7 @@ def readiness(status: Callable[[], Status]) -> dict[str, Check]:
 
 
 def refused_by(attempt: Callable[[], Awaitable[None]]) -> Check:
-    """A check that fails if `attempt` is refused, with the message that clients get."""
+    """Return a readiness check that runs `attempt`, and fails with the error's message if it raises a GatewayError."""
 
     async def check() -> str | None:
         try:

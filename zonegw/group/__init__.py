@@ -1,1 +1,1 @@
-"""The gateways of one zone as a Raft group: together they are what a single gateway is (docs/design/groups.md)."""
+"""Runs the gateways of one zone as a Raft group that behaves like a single gateway (docs/design/groups.md)."""

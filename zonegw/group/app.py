@@ -1,7 +1,7 @@
-"""The API of a gateway for the others of its group: forwarded requests, copies of image data, its status.
+"""The internal API between the gateways of a group: forwarded requests, copies of image data, and status.
 
-Only present gateways of the group may use it, by their certificates. A witness may not, and the holder of a join token
-can fetch that invitation and nothing else.
+Only current gateways of the group may use it, as identified by their certificates. A witness may not, and the holder of
+a join token can fetch that token's invitation and nothing else.
 """
 
 from collections import OrderedDict
@@ -40,7 +40,7 @@ from zonegw.stores.interface import CONTAINER_PATTERN
 
 TOKENS_PATH = "/tokens"
 _KEY = "{key:[0-9a-f]{32}|" + CONTAINER_PATTERN + "}"
-# Deleted keys that are remembered. A copy that a stopped process had not written yet may come after its delete.
+# How many deleted keys are remembered. A copy that a paused process had not written yet may arrive after its delete.
 _DELETED_MAX = 4096
 
 
@@ -52,9 +52,9 @@ def build_group_app(
     answers: Answers,
     cursor: Callable[[], str],
 ) -> web.Application:
-    """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix.
+    """Build the group's internal API from `routes` and the sub-applications for forwarded requests, keyed by prefix.
 
-    Answers have this gateway's feed position `cursor()`, which a follower passes on to the client of a write.
+    Responses carry this gateway's feed position, `cursor()`, which a follower passes on to the client of a write.
     """
 
     @web.middleware
@@ -88,7 +88,10 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
 
 
 class PeerHandlers:
-    """`invitation(join, claim)` is a sealed invitation."""
+    """The handlers of the group's internal API for status, settings, joins, Keystone tokens and copies of image data.
+
+    `invitation(join, claim)` returns the encrypted invitation for a joining peer.
+    """
 
     def __init__(
         self,
@@ -148,7 +151,7 @@ class PeerHandlers:
     async def sizes(self, request: web.Request) -> web.Response:
         keys = msgspec.json.decode(await request.read(), type=list[str])
         sizes = await self._stores.sizes_here(self._store(request).name, keys)
-        # It is no failure if the caller has gone: it asks all gateways, and takes the first that has a copy.
+        # A caller that has disconnected is no failure: it queries all gateways, and uses the first that has a copy.
         note(request, outcome="read")
         return web.Response(body=orjson.dumps(sizes))
 
@@ -164,7 +167,9 @@ class PeerHandlers:
         return await send_data(request, data, self._limits)
 
     async def write(self, request: web.Request) -> web.Response:
-        """The answer has the sha512 of the data, which are synced."""
+        """Store a copy of image data sent by another gateway, and respond with its SHA-512 once it is synced to
+        disk.
+        """
         store = self._store(request)
         key = request.match_info["key"]
         size = request.headers.get(SIZE_HEADER)
@@ -179,7 +184,11 @@ class PeerHandlers:
         return web.Response(status=201, text=stored.sha512)
 
     async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
-        """The sender may itself wait for a slow client, and keeps that one to its pace."""
+        """Yield the body of an incoming copy, and raise DataUnavailable if it stalls.
+
+        The timeout is generous: the sender may itself be waiting for a slow client, and enforces that client's minimum
+        rate.
+        """
         idle_s = 2 * (self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s)
         try:
             async for piece in incoming(partial(request.content.read, PIECE_BYTES), idle_s, 1):
@@ -188,7 +197,10 @@ class PeerHandlers:
             raise DataUnavailable("the data came too slowly; nothing was kept") from None
 
     async def break_off_copies(self, _app: web.Application) -> None:
-        """A listener that shuts down reads no more. The sender must notice at once, to ask another gateway."""
+        """Abort the connections of copies that are still arriving when the listener shuts down.
+
+        The listener reads no more, and the senders must notice that at once to try another gateway.
+        """
         for request in self._arriving.values():
             if request.transport is not None and not request.content.is_eof():
                 transports.abort(request.transport)

@@ -26,14 +26,14 @@ JOINS_PATH = "/joins"
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """The directory of a new peer; `files` by name."""
+    """The contents of a new peer's `group.directory`: its record, and its certificate and key files by name."""
 
     record: PeerRecord
     files: dict[str, bytes]
 
 
 class GroupHandlers:
-    """Handlers of the operator socket. All but `list` run at the leader."""
+    """The operator socket's handlers for the group's membership and leadership. All but `list` run at the leader."""
 
     def __init__(self, replica: Replica, roles: Roles, status: GroupStatus, repair: Repair) -> None:
         self._replica = replica
@@ -58,7 +58,10 @@ class GroupHandlers:
         return json_response(document["group"] | {"errors": problems})
 
     async def add(self, request: web.Request) -> web.Response:
-        """Add a learner, which votes once it has caught up. Asking again gives a new token."""
+        """Add a peer as a learner, and respond with its join token. It votes once it has caught up.
+
+        Repeating the request issues a new token.
+        """
         name = request.match_info["name"]
         (raft, api) = await _addresses(request)
         known = self._replica.raft.members.effect.members.get(name)
@@ -92,7 +95,10 @@ class GroupHandlers:
         return str(token)
 
     def invitation(self, join: str, claim: str | None = None) -> bytes:
-        """The sealed invitation. Raises NotFound, and Conflict if another machine has claimed it."""
+        """Return the encrypted invitation for the join ID `join`.
+
+        Raises NotFound if it has expired, and Conflict if another machine has claimed it.
+        """
         with _of_engine():
             sealed = self._invitations.take(join, claim)
         if sealed is None:
@@ -127,7 +133,9 @@ class GroupHandlers:
         return json_response({"name": name})
 
     async def _give_way(self, name: str) -> None:
-        """A change that takes this gateway away is made by its successor, to which NotLeader sends the request."""
+        """Transfer leadership if `name` is this gateway, and raise NotLeader so that the successor moves or removes
+        it.
+        """
         if name == self._replica.name:
             await self._roles.hand_over()
             raise NotLeader(f"{name} has transferred leadership")
@@ -147,7 +155,7 @@ class GroupHandlers:
 
 
 async def _addresses(request: web.Request) -> tuple[str, str]:
-    """HOST:PORT for the log, and the URL of the API, which is empty for a witness."""
+    """Read a peer's Raft address (HOST:PORT) and API URL from the request body. A witness has an empty URL."""
     body = await json_object(request)
     return str(body.get("raft")), f"https://{body['api']}" if body.get("api") else ""
 

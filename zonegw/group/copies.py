@@ -1,7 +1,7 @@
-"""Copies: each file of a filesystem store is on the disks of several gateways.
+"""Replicates each file of an unshared filesystem store to the disks of several gateways of the group.
 
-A gateway writes an upload to its own disk and, while it arrives, to other gateways. No row says who has a copy: a
-gateway that lacks a file asks the others. So an empty disk or a new gateway needs no bookkeeping, only `repair`.
+A gateway writes an upload to its own disk and, while it arrives, to other gateways. No row records who has a copy: a
+gateway that lacks a file queries the others. So an empty disk or a new gateway needs no bookkeeping, only `repair`.
 """
 
 import asyncio
@@ -31,9 +31,9 @@ from zonegw.stores.interface import DataStore, Digests, Stored, is_container, is
 logger = logging.getLogger(__name__)
 
 COPIES_PATH = "/copies"
-# The size of the data, if it is known before they arrive.
+# The header with the size of the data, if that is known before they arrive.
 SIZE_HEADER = "X-Zonegw-Size"
-# Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
+# How many pieces of an upload are buffered for another gateway. A piece is the result of one socket read.
 _PIECES_AHEAD_MAX = 2
 _LATE_ANSWER_MAX_S = 2.0
 
@@ -41,7 +41,10 @@ Sizes = list[int | None]
 
 
 class ReplicatedStores(OwnStores):
-    """This zone's data stores at a gateway of a group. Those that all gateways share work as at a single one."""
+    """The zone's data stores at a gateway of a group, with the files of local stores replicated to other gateways.
+
+    Data stores that all gateways share work as they do at a single gateway.
+    """
 
     def __init__(self, config: Config, rules: GroupRules, peers: Peers) -> None:
         super().__init__(config)
@@ -52,12 +55,12 @@ class ReplicatedStores(OwnStores):
 
     @property
     def copies(self) -> int:
-        """How many gateways should have each file."""
+        """The target number of copies of each file: `group.copies`, capped at the number of gateways."""
         return min(self._rules.copies, 1 + len(self._peers.others()))
 
     @property
     def copies_needed(self) -> int:
-        """How many gateways must have a new file."""
+        """The minimum number of gateways that must have stored a new file for its upload to succeed."""
         return min(self.copies, self._rules.copies_min or self.copies)
 
     def is_shared(self, name: str) -> bool:
@@ -67,14 +70,19 @@ class ReplicatedStores(OwnStores):
         return [self._peers.name, *self._peers.others()]
 
     def url(self, store: str, key: str) -> str | None:
-        """None for a file that only some gateways have: a client can't know which."""
+        """Return the data's direct URL, or None in a replicated store, where a client can't know which gateway has the
+        file.
+        """
         return None if store in self.replicated else super().url(store, key)
 
     def _has_copies(self, store: str, key: str) -> bool:
         return store in self.replicated and (is_key(key) or is_container(key))
 
     def deduplicates(self, name: str) -> bool:
-        """Not beside a gateway of an earlier release, which could not read the result."""
+        """Return whether new data in this data store are deduplicated.
+
+        That is suspended while a connected gateway may run an earlier release, which could not read the result.
+        """
         return super().deduplicates(name) and self._peers.all_take_steps()
 
     def places(self, name: str, without: str | None = None) -> list[Place]:
@@ -90,8 +98,11 @@ class ReplicatedStores(OwnStores):
     async def _write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
-        """Return when `copies` gateways have synced the data, or all that can, which must be `copies_min`. After a
-        failure the caller has the key deleted."""
+        """Write data to the data store and, if it is replicated, to other gateways.
+
+        This returns when `copies` gateways have synced the data, or as many as can, but at least `copies_needed`. After
+        a failure the caller has the key deleted.
+        """
         if not self._has_copies(store.name, key):
             return await super()._write(store, key, body, size, caller)
         others = sorted(spread(key, self._enough_linked()), key=self._peers.is_impaired)
@@ -118,7 +129,10 @@ class ReplicatedStores(OwnStores):
         return stored
 
     async def _pass_on(self, body: AsyncIterator[bytes], branches: list["_Branch"], store: str, key: str) -> Stored:
-        """Write without this gateway's own disk, which is full or has failed. The balancer doesn't know that."""
+        """Store an upload only at other gateways, because the local disk is full or has failed.
+
+        The load balancer doesn't know that, and keeps sending uploads here.
+        """
         digests = Digests()
         async for _ in digests.passing(self._branched(body, branches)):
             if sum(not branch.has_ended for branch in branches) < self.copies_needed:
@@ -132,7 +146,7 @@ class ReplicatedStores(OwnStores):
         raise next(filter(None, problems))
 
     def _enough_linked(self) -> list[str]:
-        """The gateways that can take a copy. Raises GatewaysAway."""
+        """Return the other connected gateways. Raise GatewaysAway if they are too few for `copies_needed` copies."""
         if 1 + len(linked := self._peers.linked()) < self.copies_needed:
             raise _too_few(self.copies_needed, f"only {1 + len(linked)} gateways are connected")
         return linked
@@ -145,10 +159,14 @@ class ReplicatedStores(OwnStores):
         return True
 
     async def _complete(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
-        """Send the finished file to further gateways. `problems` has None for those that have it."""
+        """Send a locally stored file to further gateways until it has enough copies; raise if it can't reach the
+        minimum.
+
+        `problems` maps each gateway that was already tried to its error, or to None if it has the file.
+        """
         have = 1 + sum(problem is None for problem in problems.values())
         backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
-        end = now() + self._limits.upload_wait_max_s  # links break when a gateway stands still
+        end = now() + self._limits.upload_wait_max_s  # links break while a gateway is paused
         while True:
             # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
             for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):
@@ -183,8 +201,10 @@ class ReplicatedStores(OwnStores):
             return error
 
     async def send(self, name: str, store: str, key: str, body: AsyncIterator[bytes], size: int | None) -> str:
-        """Write one copy at a gateway, which may be this one; returns the sha512 of what it has synced. Raises
-        StorageFull, DataUnavailable, and errors of `body`."""
+        """Write one copy at the gateway `name`, which may be this gateway, and return the SHA-512 of the synced data.
+
+        Raises StorageFull, DataUnavailable, and the errors of `body`.
+        """
         if name == self._peers.name:
             return (await self.replicated[store].write(key, body, size)).sha512
         headers = {} if size is None else {SIZE_HEADER: str(size)}
@@ -200,7 +220,10 @@ class ReplicatedStores(OwnStores):
     # Reading.
 
     async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """The data at another gateway. None only if no other one has them."""
+        """Find a copy of the data at another gateway of the group. Return None only if no other gateway has one.
+
+        Raises DataUnavailable if no copy was found and a gateway could not be queried.
+        """
         if not self._has_copies(name, key):
             return None
         end = now() + self._limits.file_call_max_s
@@ -237,7 +260,10 @@ class ReplicatedStores(OwnStores):
         return Data.in_store(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
 
     async def _whole_sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
-        """Of the largest copy. Raises DataUnavailable if a gateway that may have one can't tell."""
+        """Return for each key the size of its largest copy at any gateway, or None if there is no copy.
+
+        Raises DataUnavailable if a gateway that may have a copy can't be queried.
+        """
         found = await super()._whole_sizes(store, keys)
         for gateway in self._peers.others() if store.name in self.replicated else ():
             if gateway not in self._peers.linked():
@@ -248,7 +274,10 @@ class ReplicatedStores(OwnStores):
         return found
 
     async def sizes_at(self, gateway: str, store: str, keys: list[str], max_s: float | None = None) -> Sizes:
-        """The sizes of the copies at one gateway, which may be this one. Raises DataUnavailable."""
+        """Return the size of each key's copy at `gateway`, or None where it has none. Raises DataUnavailable.
+
+        `gateway` may be this gateway.
+        """
         if gateway == self._peers.name:
             return await self.sizes_here(store, keys)
         path = f"{COPIES_PATH}/{store}"
@@ -259,13 +288,19 @@ class ReplicatedStores(OwnStores):
         return msgspec.json.decode(answer.body, type=Sizes)
 
     async def sizes_here(self, store: str, keys: list[str]) -> Sizes:
-        """Without keys, it asks whether the store is there."""
+        """Return the size of each key's local copy, or None where there is none.
+
+        Raises DataUnavailable if the data store's disk is not mounted. An empty `keys` only tests that.
+        """
         if self.replicated[store].is_absent or not (keys or await self.replicated[store].reachable()):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
         return await self.replicated[store].sizes(keys)
 
     async def containers_at(self, gateway: str, store: str, digit: str) -> list[tuple[str, int, float]]:
-        """`FilesystemStore.containers` at one gateway, which may be this one."""
+        """List the packs and manifests at `gateway`, which may be this gateway, whose names start with the hex `digit`.
+
+        The entries are those of `FilesystemStore.containers`.
+        """
         if gateway == self._peers.name:
             return await self.replicated[store].containers(digit)
         path = f"{COPIES_PATH}/{store}/containers/{digit}"
@@ -275,7 +310,7 @@ class ReplicatedStores(OwnStores):
         return msgspec.json.decode(answer.body, type=list[tuple[str, int, float]])
 
     def read_at(self, gateway: str, store: str, key: str, size: int, start: int = 0) -> AsyncGenerator[bytes]:
-        """The copy at one gateway, which may be this one."""
+        """Stream the bytes from `start` up to `size` of the copy at `gateway`, which may be this gateway."""
         if gateway == self._peers.name:
             return self.replicated[store].read(key, start, size)
         return self._peers.read(gateway, f"{COPIES_PATH}/{store}/{key}", start, size)
@@ -293,7 +328,7 @@ class ReplicatedStores(OwnStores):
         return sorted({self._peers.name, *self._peers.others()} - clean)
 
     async def delete_at(self, gateway: str, store: str, key: str) -> bool:
-        """Delete the copy at one gateway, which may be this one; returns whether it has none now."""
+        """Delete the copy at `gateway`, which may be this gateway. Return False if that failed and must be retried."""
         try:
             if gateway == self._peers.name:
                 await self.get(store).delete(key)
@@ -309,7 +344,9 @@ class ReplicatedStores(OwnStores):
 
 
 def spread(key: str, gateways: list[str]) -> list[str]:
-    """The gateways in the order in which they get copies of this key, so that their disks fill evenly."""
+    """Sort the gateways into the order in which they get copies of this key. The hash-based order fills disks
+    evenly.
+    """
     return sorted(gateways, key=lambda name: blake2b(f"{key} {name}".encode(), digest_size=8).digest())
 
 
@@ -330,7 +367,7 @@ def _mismatch(name: str, sha512: str, stored: Stored) -> GatewayError | None:
 
 
 class _Branch:
-    """The copy of an upload for one other gateway. If that fails or stalls, the upload goes on without it."""
+    """The stream that sends an arriving upload to one other gateway. If it fails or stalls, the upload continues."""
 
     def __init__(self, stores: ReplicatedStores, name: str, store: str, key: str, size: int | None) -> None:
         self.name = name
@@ -348,14 +385,18 @@ class _Branch:
             yield piece
 
     def _discard(self, sending: asyncio.Future[str]) -> None:
-        """Let a waiting `take` return."""
+        """Drop the buffered pieces once the request has ended, so that a waiting `take` returns, and log any
+        failure.
+        """
         while not self._pieces.empty():
             self._pieces.get_nowait()
         if not sending.cancelled() and sending.exception() is not None:
             logger.warning("a copy of an upload failed: %s", sending.exception())
 
     async def take(self, piece: bytes | None, max_s: float) -> None:
-        """The next piece; None after the last."""
+        """Queue the next piece for sending, or None for the end. Abort this copy if the buffer stays full for
+        `max_s`.
+        """
         if self._sending.done():
             return
         try:
@@ -365,7 +406,9 @@ class _Branch:
             self.end()
 
     async def problem(self, stored: Stored) -> GatewayError | None:
-        """Wait for the gateway's answer; None if it has synced these data."""
+        """Wait for the other gateway's response. Return None if it has synced exactly the `stored` data, else the
+        error.
+        """
         await asyncio.wait([self._sending])
         if self._sending.cancelled():
             return PeerAway(self.name, "it took the data too slowly")
@@ -375,13 +418,15 @@ class _Branch:
             return error
 
     def end(self) -> None:
-        """Break the request, if it is under way: the gateway then keeps nothing."""
+        """Cancel the request if it is still running. The other gateway discards an incomplete copy."""
         self._sending.cancel()
 
 
 @dataclass(frozen=True, slots=True)
 class _AtPeers:
-    """Files below `path` at the other gateways. A read begins at `first`, and continues elsewhere if that fails."""
+    """A reader of the files below `path` at other gateways. It starts at the gateway `first`, and fails over to
+    others.
+    """
 
     peers: Peers
     path: str
@@ -406,7 +451,9 @@ class _AtPeers:
 
 
 def _let_end(asked: list[asyncio.Task[Data | None]]) -> None:
-    """Give requests whose answers are no longer needed a moment to end. A cancelled one costs its TLS connection."""
+    """Cancel requests that are no longer needed after a grace period, because cancelling closes their TLS
+    connections.
+    """
     for task in asked:
         task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
         task.get_loop().call_later(_LATE_ANSWER_MAX_S, task.cancel)

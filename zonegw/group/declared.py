@@ -1,6 +1,7 @@
-"""The directory and store of a declared gateway, which `zonegw serve` makes by itself (`raftreg.raft.founding`).
+"""Bootstraps or joins a group with static membership when `zonegw serve` first starts (`raftreg.raft.founding`).
 
-Every gateway has the key of the group's authority, so it issues its own certificate.
+This creates the peer's directory and Raft store. Every gateway has the key of the group's certificate authority, so it
+issues its own certificate.
 """
 
 import asyncio
@@ -33,7 +34,11 @@ logger = logging.getLogger(__name__)
 
 
 async def prepare(config: Config, stop: asyncio.Event) -> bool:
-    """Return True when this gateway can start; False: `stop` was set first. Raises ConfigError."""
+    """Create the directory and Raft store of a gateway with static membership, if they don't exist yet.
+
+    Returns True when the gateway can start, or False if `stop` was set while it waited for the other peers. Raises
+    ConfigError.
+    """
     if (rules := config.group) is None or rules.authority is None:
         return True
     target = replica_directory(config.data_dir)
@@ -75,7 +80,10 @@ def _own(rules: GroupRules) -> Member:
 
 
 def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join) -> None:
-    """The store comes last: until then, the next start asks again."""
+    """Create the peer's directory and Raft store, following the `decision` to bootstrap or to join the group.
+
+    The Raft store comes last, so that a start after an interruption queries the other peers again.
+    """
     name = rules.name
     is_single = offline.is_single(store)
     if isinstance(decision, Found):

@@ -1,8 +1,8 @@
-"""The directory of a peer (`group.directory`): who it is in its group, and its certificates.
+"""The directory of a peer (`group.directory`), which holds its identity in the group and its certificates.
 
 peer.json                     `PeerRecord`
 ca.pem, cert.pem, key.pem     certificates of the group's own authority, which only its peers accept
-ca.key                        so that any gateway can add a peer, also while the zone is cut off; a witness has none
+ca.key                        so that any gateway can add a peer, even in a partitioned zone; a witness has none
 """
 
 import secrets
@@ -27,8 +27,11 @@ AUTHORITY_KEY = "ca.key"
 
 
 class PeerRecord(msgspec.Struct, frozen=True):
-    """All that is needed to make the peer's store again. `zone` and `gateway` are the names that the whole group has
-    for the registry. `raft` has the addresses of the peers by name, as they were when this one joined."""
+    """A peer's identity in its group (peer.json), with all that is needed to create its Raft store again.
+
+    `zone` and `gateway` are the names by which the registry knows the whole group. `raft` has the peers' addresses by
+    name, as they were when this peer joined.
+    """
 
     name: str
     zone: str
@@ -42,11 +45,13 @@ class PeerRecord(msgspec.Struct, frozen=True):
 
     @staticmethod
     def scope_of(zone: str, gateway: str) -> str:
-        """What declared gateways compare."""
+        """Return the string that gateways with static membership compare to check that they belong to the same
+        group.
+        """
         return f"gateway {gateway} of zone {zone}"
 
     def make_store(self, directory: Path, *, recovering: bool = False) -> Identity:
-        """Create an empty store of this peer. Raises StoreError if there is one."""
+        """Create an empty Raft store for this peer in `directory`. Raises StoreError if one exists."""
         return initialise(
             directory,
             cluster_id=self.group_id,
@@ -72,7 +77,7 @@ class PeerDirectory:
         return TlsFiles(self.path / "ca.pem", self.path / "cert.pem", self.path / "key.pem")
 
     def read(self) -> PeerRecord:
-        """Raises ConfigError."""
+        """Read the peer's record from peer.json. Raises ConfigError if the file is missing or corrupt."""
         file = self.path / _RECORD
         if not self.exists:
             raise ConfigError(
@@ -85,7 +90,7 @@ class PeerDirectory:
             raise ConfigError(f"{file} is damaged ({error}): restore it, or remove the peer and add it again") from None
 
     def create(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
-        """Make the directory, complete or not at all. Raises ConfigError if it has content."""
+        """Create the peer's directory atomically, with its record and files. Raises ConfigError if it is not empty."""
         if not is_vacant(self.path, _RECORD):
             raise ConfigError(f"{self.path} (group.directory) is not empty: move it away, or name another directory")
         with filled(self.path, _RECORD) as unfinished:
@@ -94,7 +99,10 @@ class PeerDirectory:
                 (unfinished / name).write_bytes(content)
 
     def replace(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
-        """Write the files one by one over those of an earlier peer: the authority among them may be the only copy."""
+        """Write the peer's record and files into the directory, overwriting those of an earlier peer.
+
+        Each file is replaced separately, because the directory may hold the only copy of the certificate authority.
+        """
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         sync_directory(self.path.parent)
         for name, content in files.items():
@@ -106,7 +114,10 @@ class PeerDirectory:
 
 
 def create_authority(directory: Path) -> bool:
-    """Write the authority of declared gateways; False: it is there already. Raises ConfigError."""
+    """Create the certificate authority for a group with static membership. Return False if it exists already.
+
+    Raises ConfigError.
+    """
     if not is_vacant(directory, "ca.pem"):
         certificates.load_authority(directory)
         return False
@@ -116,7 +127,10 @@ def create_authority(directory: Path) -> bool:
 
 
 def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Authority:
-    """Read group.authority of a gateway that has the certificates `tls`. Raises ConfigError."""
+    """Load the group's certificate authority from `directory` (`group.authority`).
+
+    Raises ConfigError if it can't be read, or if it is the whole cluster's authority, which `tls` trusts.
+    """
     try:
         authority = certificates.load_authority(directory)
     except ConfigError as error:
@@ -133,7 +147,7 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
 
 
 def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:
-    """The certificates and keys of a new peer, by the names of their files."""
+    """Issue a new peer's certificate, and return its PEM files by name. A witness doesn't get the authority's key."""
     made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
     return {
         "ca.pem": certificates.certificate_pem(authority.certificate),
@@ -144,5 +158,5 @@ def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witnes
 
 
 def replica_directory(data_dir: Path) -> Path:
-    """Where a peer keeps the group's log and state."""
+    """Return the directory in which a peer keeps the group's Raft log and state."""
     return data_dir / "replica"

@@ -1,8 +1,8 @@
-"""A leader whose uplink or data store fails hands over to a gateway at which it works.
+"""Transfers leadership from a gateway whose uplink or data store fails to a gateway at which it works.
 
-The leader and the candidates make the same probes, at the same time. A candidate must lack one of the leader's faults
-and have no other, several times in a row. So leadership stays where it is when the whole zone is cut off or a shared
-store is down, and each transfer leaves the zone with fewer faults.
+The leader and the candidates run the same probes at the same time. A candidate's faults must be a proper subset of the
+leader's, several times in a row. So leadership stays where it is when the whole zone is partitioned or a shared data
+store is down, and each transfer leaves the leader with fewer faults.
 """
 
 import asyncio
@@ -31,12 +31,13 @@ logger = logging.getLogger(__name__)
 
 FITNESS_PATH = "/fitness"
 _UPLINK = "the uplink"
-# A link that returns, or an election in the registry, reaches the gateways at slightly different times.
+# Several rounds must agree: a recovered link, or an election in the registry, reaches the gateways at slightly
+# different times.
 _ROUNDS = 3
 _ROUND_PAUSE_S = 0.5
-# A gateway that has handed over is no candidate for this time. That bounds the transfers under faults that come and go.
+# A gateway that has transferred leadership is no candidate for this time. That bounds transfers under flapping faults.
 _REST_S = 60.0
-# Of the event loop during a probe.
+# If the leader's event loop stalls for longer than this during a probe, a failure of the probe is ignored.
 _STALLED_MAX_S = 0.25
 
 
@@ -47,7 +48,10 @@ class _Report(msgspec.Struct):
 
 
 class Fitness:
-    """`run` at every gateway; `routes` are for the API between them."""
+    """The monitor that moves leadership away from a gateway whose uplink or data stores fail.
+
+    Every gateway calls `run`, and serves its probe results to the others through `routes`.
+    """
 
     def __init__(self, replica: Replica, roles: Roles, peers: Peers, stores: OwnStores, limits: Limits) -> None:
         self._replica = replica
@@ -65,18 +69,18 @@ class Fitness:
         return web.Response(body=msgspec.json.encode(report))
 
     async def run(self) -> None:
-        """Never returns."""
+        """Check periodically whether a healthier gateway should lead. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._limits.store_probe_keep_s)
             await self.examine()
 
     async def examine(self) -> None:
-        """Hand over if this gateway leads, and another one does better."""
+        """Transfer leadership if this gateway leads and another gateway has only a proper subset of its faults."""
         role = self._roles.current
         faults = set[str]()
         candidates = list(filter(self._replica.can_lead, self._peers.linked()))
         storage = self._replica.raft.storage_reports
-        if storage.own is None:  # a full gateway would hand leadership back
+        if storage.own is None:  # a gateway with a full disk would transfer leadership back
             candidates = [name for name in candidates if name not in storage.of_others()]
         if not (role.leads and candidates) or (role.uplink.up and not await self._faults()):
             return
@@ -98,7 +102,10 @@ class Fitness:
             logger.warning("leadership was not transferred: %s", error)
 
     async def _faults_at(self, name: str) -> set[str] | None:
-        """None for a gateway that is no candidate, such as one of release 922449c."""
+        """Fetch the failed probes of the gateway `name`, or None if it is no candidate for leadership.
+
+        It is no candidate if it is unreachable, runs release 922449c, has resigned recently, or alone has a slow disk.
+        """
         max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
         try:
             answer = await self._peers.ask(name, "GET", FITNESS_PATH, max_s=max_s)
@@ -113,7 +120,7 @@ class Fitness:
     # Probes.
 
     async def _faults(self) -> set[str]:
-        """What does not work at this gateway now."""
+        """Probe this gateway's uplink and data stores, and return the names of those that fail."""
         probes = {
             _UPLINK: self._unless_busy(self._reaches_registry),
             **{f"the data store {one.name}": _takes_files(one) for one in self._stores.files()},
@@ -122,7 +129,11 @@ class Fitness:
         return {name for name, works in zip(probes, await asyncio.gather(*probes.values()), strict=True) if not works}
 
     async def _unless_busy(self, probe: Callable[[], Awaitable[bool]]) -> bool:
-        """A probe with a short timeout also fails at a leader that is only busy. That is no reason to hand over."""
+        """Run the probe, but count a failure as success if this gateway leads and its event loop stalled meanwhile.
+
+        A probe with a short timeout also fails at a leader that is merely busy, which is no reason to transfer
+        leadership.
+        """
         stalls = self._replica.raft.stalls
         before_s = stalls.total_s
         return await probe() or (self._roles.current.leads and stalls.total_s - before_s > _STALLED_MAX_S)

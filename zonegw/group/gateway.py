@@ -50,8 +50,11 @@ logger = logging.getLogger(__name__)
 
 
 class GroupGateway:
-    """One gateway of a group; use as `async with`. `failed` has the error after which the process must end, or no
-    error if the gateway was removed from its group."""
+    """A running gateway of a group; use it with `async with`.
+
+    The future `failed` resolves when the process must end: with the fatal error, or with None if the gateway was
+    removed from its group.
+    """
 
     def __init__(self, config: Config, rules: GroupRules) -> None:
         self.config = config
@@ -115,7 +118,7 @@ class GroupGateway:
 
     @property
     def address(self) -> Address:
-        """Where the Images API listens."""
+        """The host and port at which the Images API listens."""
         return self.listeners.address
 
     def _tasks_of(self, role: Role) -> dict[str, Run]:
@@ -201,7 +204,10 @@ class GroupGateway:
         await self._router.at_leader(lambda: self.roles.write(lambda role: tokens.record(role.store, changes)), send)
 
     async def _keep_ballast(self) -> None:
-        """The machine's own store, which has the ballast, seldom commits."""
+        """Periodically release or recreate the ballast file that reserves disk space. Runs until cancelled.
+
+        The local database does that at each commit, but in a group it seldom commits.
+        """
         while True:
             self.machine.store.adjust_ballast()
             await asyncio.sleep(self.config.limits.heartbeat_interval_s)
@@ -228,7 +234,10 @@ class GroupGateway:
         self.replica.close()
 
     async def _drain(self) -> None:
-        """Leave without a failed request: serve until the balancer has noticed, and until another gateway leads."""
+        """Prepare a shutdown without failed requests: report unready, transfer leadership, and let running work finish.
+
+        The gateway keeps serving meanwhile, so that the load balancer has time to notice.
+        """
         self.status.is_stopping = True
         self._router.close_connections()
         if self.replica.raft.others:
@@ -248,7 +257,10 @@ class GroupGateway:
 
 
 class Witness:
-    """A peer that only votes; use as `async with`. `failed` is done when it was removed from its group."""
+    """A running peer that votes but serves no clients; use it with `async with`.
+
+    The future `failed` resolves when the peer was removed from its group, or after a fatal error.
+    """
 
     def __init__(self, config: WitnessConfig) -> None:
         record = PeerDirectory(config.group.directory).read()
@@ -291,7 +303,7 @@ class Witness:
 
 
 def _fail(failed: asyncio.Future[None], error: BaseException | None) -> None:
-    """The metadata store or memory failed: stop the process."""
+    """Resolve `failed` with a fatal error, such as a failure of the database or memory, so that the process stops."""
     if not failed.done():
         failed.set_exception(error or RuntimeError("a background task ended"))
 

@@ -1,4 +1,4 @@
-"""Steps (`zonegw.blobs.steps`) in a group: each goes to whichever gateway leads, until one has answered."""
+"""Sends steps (`zonegw.blobs.steps`) to the group's current leader, and retries them across changes of leadership."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,12 +19,12 @@ from zonegw.group.store import leadership_lost
 
 STEPS_PATH = "/steps"
 _RETRY_S = 0.05
-# All metadata of an image twice, or the keys of all uploads of a gateway.
+# The limit for an encoded step: all metadata of an image twice, or the keys of all uploads of a gateway.
 _STEP_MAX_BYTES = 4 << 20
 
 
 class Refusal(msgspec.Struct):
-    """A GatewayError on its way to another gateway. `kind` is the nearest class in `zonegw.errors`."""
+    """A GatewayError serialized for another gateway. `kind` names its nearest class in `zonegw.errors`."""
 
     kind: str
     message: str
@@ -46,7 +46,10 @@ class Refusal(msgspec.Struct):
 
 
 class Verdict(msgspec.Struct):
-    """What a leader has decided, and a majority has confirmed. `is_unknown_step`: its release can't decide."""
+    """The outcome of a step at the leader, confirmed by a quorum: a result or a refusal.
+
+    `is_unknown_step` means that the leader's release doesn't know this kind of step.
+    """
 
     result: Any = None
     refusal: Refusal | None = None
@@ -54,7 +57,10 @@ class Verdict(msgspec.Struct):
 
 
 async def decide(roles: Roles, step: Step[Any]) -> Verdict:
-    """Take a step at this gateway. Raises NotLeader, and OutcomeUnknown if leadership ends meanwhile."""
+    """Run a step at this gateway as the leader, and return its result or refusal.
+
+    Raises NotLeader, or OutcomeUnknown if leadership ends meanwhile.
+    """
 
     async def take(role: Role) -> Verdict:
         try:
@@ -67,7 +73,11 @@ async def decide(roles: Roles, step: Step[Any]) -> Verdict:
 
 
 async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
-    """Repeat `attempt`, which raises Unavailable or OutcomeUnknown while no leader decides, for the step's patience."""
+    """Retry `attempt` until a leader decides the step or the step's timeout expires. Return its result or raise its
+    error.
+
+    `attempt` raises Unavailable or OutcomeUnknown while no leader decides.
+    """
     end = now() + step.patience()
     may_be_taken = False
     while True:
@@ -91,14 +101,17 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
 
 
 class Leader:
-    """The leader of the group, as any of its gateways reaches it."""
+    """The client and the API handler through which any gateway of the group runs steps at the current leader."""
 
     def __init__(self, router: Router, roles: Roles) -> None:
         self._router = router
         self._roles = roles
 
     async def ask(self, step: Step[Result], /) -> Result:
-        """See `zonegw.blobs.steps.Ask`."""
+        """Run a step at the group's current leader, and return its result.
+
+        Raises the leader's refusal, Unavailable without a leader, or OutcomeUnknown.
+        """
         return await until_decided(
             step, lambda: self._router.at_leader(lambda: decide(self._roles, step), lambda name: self._send(step, name))
         )
@@ -137,5 +150,5 @@ class Leader:
 
 @cache
 def _result_type(kind: Any) -> Any:
-    """The argument of `Step[...]`."""
+    """Return the result type `R` of a step class that derives from `Step[R]`."""
     return get_args(kind.__orig_bases__[0])[0]

@@ -1,4 +1,4 @@
-"""Commands for a stopped peer: found a group, join one, come back with an empty disk, go on without a majority.
+"""Commands for a stopped peer: bootstrap a group, join one, rejoin with an empty disk, or recover without a quorum.
 
 Each holds the lock of the data directory, and can be repeated after it was interrupted. All raise ConfigError.
 """
@@ -43,7 +43,7 @@ from zonegw.group.directory import PeerDirectory, PeerRecord, files_of, replica_
 from zonegw.group.replica import PROGRAM, engine_limits
 
 _FOUNDING_ROW = b"group.founding"
-# A log begins at index 1. The founder's begins later, so that a new peer gets the first rows as a snapshot.
+# A log normally begins at index 1. A new group's begins later, so that a new peer gets the first rows as a snapshot.
 FOUNDED_AT = 3
 # Rows between two commits, which bounds the memory for changed pages.
 _COMMIT_ROWS = 50_000
@@ -51,7 +51,7 @@ _FETCH_MAX_S = 10.0
 
 
 def _is_of_machine(table: str, key: bytes) -> bool:
-    """Whether a row of a single gateway's store stays there when the gateway founds a group."""
+    """Return whether a row stays in the machine's local database when a single gateway bootstraps a group."""
     of_meta = (b"format", b"identity", b"data_store.", GROUP_ROW)
     return table == "cache" or (table == "meta" and key.startswith(of_meta))
 
@@ -83,7 +83,10 @@ def mark(store: LocalStore, *keys: bytes) -> None:
 
 
 def check_names(record: PeerRecord, config: Config) -> None:
-    """The registry knows the whole group as one gateway."""
+    """Raise ConfigError unless the configured zone and gateway names are those of the group.
+
+    They must match because the registry knows the whole group as one gateway.
+    """
     if (record.zone, record.gateway) != (config.zone, config.gateway):
         raise ConfigError(
             f'all gateways of this group need zone = "{record.zone}" and gateway = "{record.gateway}" in their '
@@ -92,12 +95,12 @@ def check_names(record: PeerRecord, config: Config) -> None:
 
 
 def is_single(store: LocalStore) -> bool:
-    """Whether it has the database of a single gateway."""
+    """Return whether the local database holds a single gateway's state: a registry session or queued writes."""
     return store.read().get("meta", b"session") is not None or bool(store.read().count("queue"))
 
 
 def is_founding(store: LocalStore) -> bool:
-    """Whether `found_alone` was interrupted."""
+    """Return whether the conversion of a single gateway into a group (`found_alone`) was started but not finished."""
     return store.read().get("meta", _FOUNDING_ROW) is not None
 
 
@@ -106,12 +109,14 @@ def check_unfinished(store: LocalStore) -> None:
         raise ConfigError("`zonegw group init` was interrupted: run it again")
 
 
-# Founding.
+# Bootstrapping.
 
 
 def found(config: Config, name: str, raft: str, api: str) -> None:
-    """Make this gateway, with all that it has, the only peer of a new group. `raft` and `api` are HOST:PORT, as others
-    reach it."""
+    """Bootstrap a new group with this gateway, including its database, as the only peer.
+
+    `raft` and `api` are the HOST:PORT addresses at which other peers will reach it.
+    """
     try:
         certificates.check_name(name, "peer")
         for address in (raft, api):
@@ -132,7 +137,7 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
 
 
 def found_alone(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
-    """Move the database of a single gateway, which has its `group.directory`, into the store of its group."""
+    """Move a single gateway's database into the Raft store of a new one-peer group. `group.directory` must exist."""
     mark(store, GROUP_ROW, _FOUNDING_ROW)
     if not has_store(target := replica_directory(config.data_dir)):
         with store.transaction() as txn:
@@ -151,7 +156,7 @@ def _create_directory(directory: PeerDirectory, config: Config, name: str, raft:
 
 
 def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, members: dict[str, Member]) -> None:
-    """Give an empty store the first state of its group."""
+    """Write a new group's initial state into an empty Raft store: the zone's `rows`, if any, and the membership."""
     with _opened(config, rules, directory) as replica:
         head = state.Head(applied=FOUNDED_AT, counts=[0] * len(TABLES))
         head.digest = 0
@@ -191,7 +196,7 @@ def _remove_zone_rows(store: LocalStore) -> None:
 
 
 def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
-    """Make the directory and the empty store of a peer that `zonegw peer add` has invited."""
+    """Create the directory and the empty Raft store of a peer that `zonegw peer add` has invited."""
     with _stopped(config) as (store, _, directory):
         if is_single(store):
             raise ConfigError(
@@ -240,7 +245,7 @@ def _fetched(token: Token, claim: str) -> bytes:
 
 
 def rejoin(config: Config | WitnessConfig) -> PeerRecord:
-    """Make an empty store for a peer whose disk was lost. It votes again when the others have filled it."""
+    """Create an empty Raft store for a peer whose disk was lost. The peer votes again once it has caught up."""
     with _stopped(config) as (store, _, directory):
         record = directory.read()
         target = replica_directory(config.data_dir)
@@ -254,8 +259,11 @@ def rejoin(config: Config | WitnessConfig) -> PeerRecord:
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """What a stopped gateway holds: its log ends at `term` and `index`. `others` are the Raft addresses by name.
-    Recovery drops the last `doubtful` entries."""
+    """A summary of a stopped gateway's Raft log, for choosing the gateway from which to recover the group.
+
+    The log ends at `term` and `index`. `others` has the other peers' Raft addresses by name. `doubtful` is the number
+    of entries at the end of the log that recovery would drop.
+    """
 
     name: str
     term: int
@@ -265,7 +273,7 @@ class Survivor:
 
 
 def survivor(config: Config) -> Survivor:
-    """Of several, the one with the highest (term, index) lacks the least."""
+    """Summarize this stopped gateway's Raft log. Recovery loses least at the gateway with the highest (term, index)."""
     with _stopped(config) as (_, rules, directory), _opened(config, rules, _store_of(config, directory)) as replica:
         return _survivor(replica)
 
@@ -289,15 +297,20 @@ def _survivor(replica: PeerStore) -> Survivor:
 
 
 def _doubtful(replica: PeerStore) -> list[LogEntry]:
-    """The end of the log, from the first entry that issues an image number and is not known to be committed. Another
-    leader may have replaced that entry, and given the number to another image."""
+    """Return the log's tail from the first entry that may issue an image number and is not known to be committed.
+
+    Another leader may have replaced that entry, and given the number to another image.
+    """
     committed = max(replica.commit_index(), state.applied_index(replica.view()))
     tail = replica.log_after(committed)
     return list(dropwhile(lambda entry: not state.may_change(payload_of(entry.command) or b"", "meta", POOL_ROW), tail))
 
 
 def _drop_doubtful(replica: PeerStore) -> None:
-    """Empty entries take their place: the incarnations of later peers are log indexes, and must rise."""
+    """Blank the possibly uncommitted log entries that `_doubtful` returns.
+
+    The log keeps its length, because the incarnations of later peers are log indexes, and must increase.
+    """
     if entries := _doubtful(replica):
         replica.delete_log(entries[0].log_index, entries[-1].log_index)
     for command, index, term in entries:
@@ -305,8 +318,11 @@ def _drop_doubtful(replica: PeerStore) -> None:
 
 
 def recover(config: Config) -> Survivor:
-    """Make this gateway the only peer of its group, with its log but for `_doubtful` entries, after a majority is lost
-    for good. The others can never connect again. The zone gives up its image numbers: they may have issued more."""
+    """Make this gateway the only peer of its group, after a majority of the peers is permanently lost.
+
+    It keeps its log, except for the entries that `_doubtful` returns. The other peers can never connect again. The zone
+    gives up its ID blocks, because those peers may have issued more numbers.
+    """
     with (
         _stopped(config) as (store, rules, directory),
         _opened(config, rules, _store_of(config, directory)) as replica,

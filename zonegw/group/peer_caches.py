@@ -1,8 +1,9 @@
-"""The data caches of a group's gateways work together, so that an image crosses the link between zones once.
+"""Coordinates the data caches of a group's gateways, so that an image crosses the link between zones only once.
 
-A gateway first looks for a complete file at the others. If there is none, it reads from the fetch of the gateway that
-ranks first for this image among those that are connected. All compute the same ranks and ask only upwards, so no two
-wait for each other, and no leader is needed. If that gateway can't fetch, or is of an older release, each does so.
+A gateway first looks for a complete file at the other gateways. If there is none, it reads from the fetch of the
+connected gateway that ranks first for this image. All compute the same ranks and send requests only to a higher rank,
+so no two wait for each other, and no leader is needed. If that gateway can't fetch, or runs an older release, each
+gateway fetches for itself.
 """
 
 import asyncio
@@ -34,7 +35,10 @@ _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
 class _Wish(msgspec.Struct):
-    """Asks a gateway to fetch. It answers 200 with the key if there are bytes at `offset`, and 202 if not yet."""
+    """A request that another gateway of the group fetch an image's data into its cache.
+
+    The response is 200 with the data key once the bytes at `offset` are available, or 202 if they aren't yet.
+    """
 
     expected: Expected
     offset: int
@@ -56,12 +60,14 @@ class _AtPeer:
 
 
 def fetcher(uuid: str, gateways: list[str]) -> str:
-    """Which of these gateways fetches the image for all."""
+    """Choose the gateway that fetches the image from other zones for the whole group, by rendezvous hashing."""
     return min(gateways, key=lambda name: blake2b(f"{uuid} {name}".encode(), digest_size=8).digest())
 
 
 class PeerCaches:
-    """The `Siblings` of a gateway's cache."""
+    """The client through which a gateway's data cache reads from the caches of the group's other gateways
+    (`Siblings`).
+    """
 
     def __init__(self, peers: Peers, limits: Limits) -> None:
         self._peers = peers
@@ -99,7 +105,9 @@ class PeerCaches:
                 await asyncio.sleep(self._limits.retry_delay_min_s)
 
     async def _fetched_at(self, gateway: str, progress: Progress) -> str | None:
-        """Wait until the gateway has the next bytes, and return their key; None if it can't get them."""
+        """Have `gateway` fetch the image, wait until it has the next bytes, and return their data key; None if it
+        fails.
+        """
         while True:
             wish = msgspec.json.encode(_Wish(progress.expected, progress.offset, progress.wanted, PROJECT.get()))
             answer = await self._peers.ask(gateway, "POST", CACHED_PATH, wish, max_s=2 * self._limits.fetch_idle_max_s)
@@ -108,7 +116,9 @@ class PeerCaches:
 
 
 class CacheHandlers:
-    """What the other gateways can ask of this one's cache."""
+    """The handlers through which the group's other gateways read from this gateway's data cache, or have it fetch
+    data.
+    """
 
     def __init__(self, cache: DataCache, limits: Limits) -> None:
         self._cache = cache
@@ -158,7 +168,7 @@ class CacheHandlers:
 
 
 def _decoded(body: bytes) -> _Wish:
-    """UUID and keys become names of files."""
+    """Decode and validate a fetch request, whose UUID and keys will become file names. Raises BadRequest."""
     with suppress(msgspec.DecodeError, ValueError):
         wish = msgspec.json.decode(body, type=_Wish)
         uuid, copies = wish.expected.uuid, wish.expected.copies
@@ -168,5 +178,5 @@ def _decoded(body: bytes) -> _Wish:
 
 
 def _not_cached(request: web.Request) -> NotFound:
-    note(request, outcome="read")  # the usual answer
+    note(request, outcome="read")  # a cache miss is normal, and no failure
     return NotFound("these data are not cached here")

@@ -1,4 +1,4 @@
-"""Client of the group's other gateways, at their API (`zonegw.group.app`).
+"""The HTTP client for the internal API of the group's other gateways (`zonegw.group.app`).
 
 A request ends as soon as the Raft link shows that its gateway is gone, so no wait depends on TCP's timeouts. Image
 data have connections of their own, so a small request never waits behind them.
@@ -32,32 +32,32 @@ from zonegw.group.replica import Replica
 from zonegw.http_client.answers import whole_body
 
 SETTINGS_PATH = "/settings"
-# Among the settings of a release that keeps uploads where they arrive (`zonegw.group.leader`).
+# A gateway reports this among its settings if its release keeps uploads where they arrive (`zonegw.group.leader`).
 TAKES_STEPS = "steps"
-# Among the settings of a release that refuses withdrawn images (`zonegw.database.withdrawals`).
+# A gateway reports this among its settings if its release refuses withdrawn images (`zonegw.database.withdrawals`).
 ENFORCES_WITHDRAWALS = "withdrawals"
-# Between two probes; shorter while a gateway has not answered one.
+# The interval between two probes, and the shorter interval for a gateway that has not responded yet.
 _PROBE_EVERY_S = 2.0
 _PROBE_AGAIN_S = 0.1
 # A link that breaks on a busy machine is back within this time.
 _LINK_GRACE_S = 1.0
-# A gateway that has stood still, or restarts, is back within this time.
+# A gateway that was paused, or restarts, reconnects within this time.
 _RETURN_S = 5.0
 _CONNECT_MAX_S = 2.0
-# Handshakes of one pool with one gateway at a time. Each costs both about a millisecond.
+# Concurrent TLS handshakes of one pool with one gateway. Each costs both sides about a millisecond.
 _OPENING_MAX = 16
 # Load adds at most half a minute to a deadline.
 _RENEWALS_MAX = 10
 _RENEWAL_MAX_S = 3.0
-# Of the lines and headers of requests and answers: all that a client may send, and what forwarding adds.
+# Limits for the lines and headers of requests and responses: all that a client may send, plus what forwarding adds.
 FIELD_MAX_BYTES = 64 << 10
 FIELDS_MAX = 256
-# The longest answer is a page of parked writes.
+# The longest response is a page of parked writes.
 _ANSWER_MAX_BYTES = 128 << 20
 
 
 class PeerAway(GatewaysAway):
-    """Another gateway of the group did not answer. With `is_unsent` it has surely done nothing."""
+    """A request to another gateway of the group failed. With `is_unsent`, it certainly had no effect there."""
 
     def __init__(self, name: str, cause: str, *, is_unsent: bool = False) -> None:
         super().__init__("another gateway of this zone does not answer", cause=f"{name}: {cause}", retry_after_s=1)
@@ -76,7 +76,7 @@ class Answer:
 
 
 class _Watch:
-    """The deadline of one wait for the gateway `name`. It is renewed a few times while the group is busy."""
+    """The timeout of one request to the gateway `name`. It is extended a few times while the group is overloaded."""
 
     def __init__(self, name: str, timeout: asyncio.Timeout, replica: Replica, max_s: float) -> None:
         self.name = name
@@ -88,7 +88,7 @@ class _Watch:
         self.allow(max_s)
 
     def allow(self, seconds: float | None, renewals: int = _RENEWALS_MAX) -> None:
-        """Wait so long from now on; None: without limit."""
+        """Restart the timeout so that it expires in `seconds`; None suspends it."""
         if self._timer is not None:
             self._timer.cancel()
         if seconds is not None and not self._is_over:
@@ -115,8 +115,11 @@ _WATCH: ContextVar[_Watch] = ContextVar("watch")
 
 
 class _Pool(HttpConnector):
-    """Any number of connections, of which few are being opened at a time. So neither an iteration of the event loop nor
-    the other gateway's backlog has hundreds of handshakes, and requests that wait take connections that become free."""
+    """An unbounded connection pool that opens only a few connections per gateway at a time.
+
+    So neither a loop iteration nor the other gateway's backlog has hundreds of handshakes, and waiting requests reuse
+    connections that become free.
+    """
 
     def __init__(self, tls: ssl.SSLContext, limits: Limits) -> None:
         super().__init__(tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2)
@@ -147,7 +150,10 @@ def _session(pool: _Pool) -> aiohttp.ClientSession:
 
 
 class _Sent:
-    """A body on its way. Each piece must be taken within `max_s`. `problem` ended it on this side."""
+    """A streamed request body, each piece of which the receiver must accept within `max_s`.
+
+    `problem` is the exception that the body's source raised, if any.
+    """
 
     def __init__(self, body: AsyncIterator[bytes], max_s: float) -> None:
         self._body = body
@@ -171,7 +177,10 @@ class _Sent:
 
 
 class Peers:
-    """Gateways are named as in the group; their certificates must have these names."""
+    """The client for the group's other gateways, which also tracks whether they are reachable.
+
+    Gateways are addressed by their peer names, which their certificates must match.
+    """
 
     def __init__(self, replica: Replica, limits: Limits) -> None:
         self._replica = replica
@@ -181,10 +190,10 @@ class Peers:
         self._bulk = _session(_Pool(context, limits))
         self._watches: set[_Watch] = set()
         self._linked_at: dict[str, float] = {}
-        # Of linked gateways: their last answer to `probe`, or why there is none.
+        # For each connected gateway: its last response to `probe`, or why there is none.
         self._settings: dict[str, dict[str, str]] = {}
         self._unreachable: dict[str, str] = {}
-        # By gateway, as of its last answer: it outlasts a broken link.
+        # Whether each gateway supports steps, as of its last response. This outlasts a broken link.
         self.takes_steps: dict[str, bool] = {}
         replica.on_period(self._check)
         replica.require_of_gateways(self._settings.__contains__)
@@ -194,28 +203,28 @@ class Peers:
         return self._replica.name
 
     def others(self) -> list[str]:
-        """The other gateways that vote."""
+        """Return the names of the group's other voting gateways, excluding witnesses."""
         return [name for name in self._replica.gateways() if name != self.name]
 
     def linked(self) -> list[str]:
-        """Those of them that are connected."""
+        """Return the other voting gateways whose Raft link is connected."""
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
     def is_impaired(self, name: str) -> bool:
-        """Whether another gateway has reported that it is slow or out of space."""
+        """Return whether the gateway `name` has reported that it is slow or out of disk space."""
         raft = self._replica.raft
         return raft.pace.is_slower(name) or name in raft.storage_reports.of_others()
 
     def links_made(self) -> int:
-        """Grows whenever a voter connects, so that a restart between two calls of `linked` shows."""
+        """Return a counter that grows whenever a voter connects. It reveals a restart between two calls of `linked`."""
         return self._replica.raft.transport.links_made
 
     def returning(self) -> list[str]:
-        """Those of them whose link broke a moment ago."""
+        """Return the other gateways that disconnected within the last few seconds, and so may be about to reconnect."""
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
 
     def all_take_steps(self) -> bool:
-        """Whether no connected gateway may have release 922449c."""
+        """Return whether all connected gateways are known to support steps, which release 922449c does not."""
         return all(map(self.takes_steps.get, self.linked()))
 
     async def find_unaware_of_withdrawals(self) -> list[str]:
@@ -224,10 +233,10 @@ class Peers:
         aware = {name for name in self.linked() if ENFORCES_WITHDRAWALS in self._settings.get(name, ())}
         return sorted(set(self.others()) - aware)
 
-    # Whether their APIs answer. The log may pass although an address is wrong, or a port is closed.
+    # Probes of the gateways' APIs. Raft may work although an API address is wrong, or its port is closed.
 
     async def probe(self) -> None:
-        """Ask each linked gateway for its settings, which shows that its API works; never returns."""
+        """Poll each connected gateway for its settings, which also shows that its API works. Runs until cancelled."""
         raft = self._replica.raft
         all_at = 0.0
         while True:
@@ -254,7 +263,9 @@ class Peers:
             self._unreachable.pop(name, None)
 
     def problems(self, settings: Mapping[str, str]) -> list[str]:
-        """The gateways whose API doesn't answer, or whose settings differ from these."""
+        """Return status messages about the gateways whose API is unreachable, or whose settings differ from
+        `settings`.
+        """
         urls = self._replica.addresses.api()
         return [
             *(
@@ -271,7 +282,7 @@ class Peers:
         ]
 
     def leader_unreachable(self) -> PeerAway | None:
-        """The refusal of writes at a follower that gets the log, and can't forward."""
+        """Return the error for writes if the leader is connected by Raft but its API is unreachable, else None."""
         leader = self._replica.raft.leader
         return PeerAway(leader, "its API can't be reached") if leader and leader in self._unreachable else None
 
@@ -290,7 +301,9 @@ class Peers:
 
     @asynccontextmanager
     async def _watching(self, name: str, max_s: float) -> AsyncIterator[_Watch]:
-        """Raises TimeoutError after `max_s`, or when the gateway is gone."""
+        """Run the block with a timeout, which raises TimeoutError after `max_s` or when the gateway's Raft link is
+        lost.
+        """
         async with asyncio.timeout(None) as timeout:
             watch = _Watch(name, timeout, self._replica, max_s)
             token = _WATCH.set(watch)
@@ -324,8 +337,11 @@ class Peers:
         max_s: float,
         headers: Any = None,
     ) -> Answer:
-        """Send one request, once. `max_s` limits the wait for the answer, and for each piece of a streamed body, which
-        is not begun before the gateway has accepted the request. Raises PeerAway, and errors of `body`."""
+        """Send a request to the gateway `name`, without retries, and return its response.
+
+        `max_s` limits the wait for the response, and for each piece of a streamed body. Such a body is not read before
+        the gateway has accepted the request. Raises PeerAway, and the errors of `body`.
+        """
         sent = None if body is None or isinstance(body, bytes) else _Sent(body, max_s)
         try:
             async with self._watching(name, max_s) as watch:
@@ -340,7 +356,7 @@ class Peers:
             raise PeerAway(name, cause_of(error), is_unsent=not is_sent) from None
 
     async def read(self, name: str, path: str, start: int, end: int | None = None) -> AsyncGenerator[bytes]:
-        """The bytes of a file at a gateway, from `start` up to `end`. Raises NotFound, PeerAway."""
+        """Stream a file's bytes from `start` up to `end` from the gateway `name`. Raises NotFound or PeerAway."""
         last = "" if end is None else end - 1
         headers: Mapping[str, str] = {"Range": f"bytes={start}-{last}"} if start or end else {}
         watching = partial(self._watching, name, self._limits.fetch_idle_max_s)

@@ -1,4 +1,4 @@
-"""The directory of a data store at another gateway of the group, as a place for packs and manifests."""
+"""Gives the deduplication code access to the packs and manifests in another gateway's directory of a data store."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -15,7 +15,7 @@ _ANSWER_MAX_S = 30.0
 
 
 class Copies(Protocol):
-    """See `ReplicatedStores`."""
+    """The operations on a given gateway's files that `AtGateway` needs. `ReplicatedStores` implements them."""
 
     async def sizes_at(self, gateway: str, store: str, keys: list[str], max_s: float, /) -> list[int | None]: ...
 
@@ -38,7 +38,9 @@ class AtGateway:
     store: str
 
     async def _linked(self) -> None:
-        """A link that has just broken may be back in a moment."""
+        """Raise GatewaysAway unless the gateway is connected, after waiting briefly if its link has only just
+        broken.
+        """
         for _ in range(_LOOKS_MAX):
             if self.gateway not in self.peers.returning():
                 break

@@ -32,8 +32,10 @@ class _Committed:
 
 @contextmanager
 def zone_rows(data_dir: Path, own: Txn) -> Iterator[Txn | None]:
-    """The group's rows, or the machine's `own` at a single gateway; None at a peer that has lost its replica. Opening
-    and reading raise one of UNREADABLE."""
+    """Yield a read view of the zone's database: the group's replicated state, or `own` at a single gateway.
+
+    Yields None at a peer that has lost its Raft store. Opening and reading may raise the errors in UNREADABLE.
+    """
     if has_store(replica_directory(data_dir)):
         with committed_state(replica_directory(data_dir)) as reader:
             yield Rows(_Committed(reader))

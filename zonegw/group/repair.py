@@ -1,8 +1,9 @@
-"""Repair: the leader makes the copies that are missing, and deletes those that a gateway kept while it was away.
+"""Repair: the leader creates missing copies of files, and deletes the copies whose delete an unreachable gateway
+missed.
 
-It compares all gateways' files with the database when it begins to lead, whenever a gateway comes or is removed, when
-one has been away for `repair_after_s`, and every `lost_data_check_s`. Copies are made one at a time, at
-`repair_bytes_per_s`, and checked against their sha512 on the way.
+It compares all gateways' files with the database when it becomes leader, whenever a gateway connects or is removed,
+when a gateway has been unreachable for `repair_after_s`, and every `lost_data_check_s`. Copies are made one at a time,
+at `repair_bytes_per_s`, and are checked against their SHA-512 on the way.
 """
 
 import asyncio
@@ -34,18 +35,18 @@ from zonegw.stores.interface import KEY_CHARS, is_container, is_key
 
 logger = logging.getLogger(__name__)
 
-# Between two looks at which gateways are connected.
+# The interval between two checks of which gateways are connected.
 _LOOK_S = 0.25
-# Between two questions for `list_chunk_rows` files, which takes each disk some milliseconds.
+# The pause between two size queries for `list_chunk_rows` files, each of which takes a disk some milliseconds.
 _PAUSE_S = 0.05
 
 Wanted = dict[str, str | None]
-"""The sha512 of data by key, where it is known."""
+"""The keys of data that must have copies, each with its SHA-512 if known."""
 
 
 @dataclass(frozen=True, slots=True)
 class _File:
-    """A file that some gateway has. `sizes` are by gateway, None where it is missing."""
+    """A file of a replicated data store, with its size at each gateway, or None where it is missing."""
 
     store: str
     key: str
@@ -58,12 +59,12 @@ class _File:
 
     @property
     def holders(self) -> list[str]:
-        """The gateways with a copy that was not cut short."""
+        """The gateways whose copy is not truncated, that is, has the largest size."""
         return [gateway for gateway, size in self.sizes.items() if size == self.size]
 
 
 class Repair:
-    """The task `run` of a leader."""
+    """The leader's background task that keeps the configured number of copies of each file on the group's gateways."""
 
     def __init__(self, stores: ReplicatedStores, peers: Peers, rules: GroupRules) -> None:
         self._stores = stores
@@ -72,7 +73,7 @@ class Repair:
         self._bandwidth = Bandwidth(rules.repair_bytes_per_s)
         self._comparing = asyncio.Lock()
         self._linked_at: dict[str, float] = {}
-        self._seen: object = None  # the `_situation` of the last look
+        self._seen: object = None  # the `_situation` at the last poll
         self._changes = 0
         self._due_at = 0.0
         self._missing: int | None = None
@@ -80,12 +81,14 @@ class Repair:
 
     @property
     def missing(self) -> int | None:
-        """How many files have too few copies; None until they are counted after a change of the gateways."""
+        """The number of files with too few copies; None until they are counted after a change of the connected
+        gateways.
+        """
         return self._missing if self._seen == self._situation() else None
 
     @property
     def problem(self) -> str | None:
-        """Why uploads are refused, or the last comparison could not be completed."""
+        """The status message if too few gateways are connected for uploads, or the last repair pass had an error."""
         connected = 1 + len(self._peers.linked())
         needed = self._stores.copies_needed
         if connected < needed:
@@ -96,7 +99,7 @@ class Repair:
         return self._peers.others(), self._peers.linked(), self._peers.links_made(), self._stores.rechecks
 
     async def run(self, store: Store) -> None:
-        """Never returns."""
+        """Create missing copies and delete leftover copies whenever that is due. Runs at the leader until cancelled."""
         self._linked_at = {}
         self._seen = None
         self._problem = None
@@ -109,7 +112,9 @@ class Repair:
             self._seen = None
 
     async def _look(self) -> None:
-        """Make a comparison due when the gateways are others than before, or one of them has missed a copy."""
+        """Poll the gateways, and schedule a repair pass when they change or one has missed a copy. Runs until
+        cancelled.
+        """
         while True:
             if self._seen != self._situation():
                 self._seen = self._situation()
@@ -121,7 +126,9 @@ class Repair:
             await asyncio.sleep(_LOOK_S)
 
     def _is_back_soon(self) -> bool:
-        """Whether a gateway is away that may be restarting: its copies are not made again yet."""
+        """Return whether a gateway has been unreachable for less than `repair_after_s`, and so may only be
+        restarting.
+        """
         away = self._linked_at.keys() - self._peers.linked()
         return any(now() - self._linked_at[name] < self._rules.repair_after_s for name in away)
 
@@ -139,8 +146,10 @@ class Repair:
                 self._due_at = min(self._due_at, now() + backoff.next_s())
 
     async def compare(self, store: Store) -> bool:
-        """Count the files with too few copies, and make those that can be made; returns whether none is left.
-        Waits for a comparison that is under way, which would make the same copies."""
+        """Run one repair pass: count the files with too few copies, and copy them. Return whether it fully succeeded.
+
+        This first waits for a running pass, which would make the same copies.
+        """
         async with self._comparing:
             return await self._compare(store)
 
@@ -172,7 +181,7 @@ class Repair:
         return not missing and not problems
 
     async def _short(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
-        """The files with too few copies, or with one that was cut short."""
+        """Yield the files that have too few copies, or a truncated copy. `problems` receives the last error."""
         async for wanted in self._with_containers(store, problems):
             for name in self._stores.replicated:
                 sizes = {}
@@ -183,14 +192,16 @@ class Repair:
                         problems[:] = [str(error)]
                 for place, (key, sha512) in enumerate(wanted.items()):
                     file = _File(name, key, sha512, {gateway: found[place] for gateway, found in sizes.items()})
-                    # One that no gateway has is in another store, or lost (`zonegw.copies.lost_data`).
+                    # A file that no gateway has is in another data store, or lost (`zonegw.copies.lost_data`).
                     there = sum(size is not None for size in file.sizes.values())
                     if there and len(file.holders) < max(there, self._stores.copies) and not _is_gone(store, key):
                         yield file
 
     async def is_needed(self, store: Store, gateway: str) -> bool:
-        """Whether data of this zone's filesystem stores are at no other connected gateway than this one, which may be
-        away. Raises DataUnavailable."""
+        """Return whether removing `gateway` could lose image data, because no other connected gateway has them.
+
+        `gateway` itself may be unreachable. Raises DataUnavailable.
+        """
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
         chunked = filter(self._stores.may_have_manifests, self._stores.replicated) if others else ()
         pack_stores = [PackStore.at(*self._stores.places(name, without=gateway)) for name in chunked]
@@ -205,7 +216,9 @@ class Repair:
         return False
 
     def _is_in_files(self, store: Store, key: str) -> bool:
-        """Whether the data are staged, or an image has them in a store with copies and they are not known as lost."""
+        """Return whether the data belong in a replicated data store, as staged data or as an image's active
+        location.
+        """
         read = store.committed()
         uuid = owners.owner(read, key)
         if uuid is None:
@@ -215,7 +228,10 @@ class Repair:
         return any(at["store"] in self._stores.replicated for at in found)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
-        """All data that this zone keeps, some at a time. Staged data come first, since they become an image's."""
+        """Yield the keys and hashes of this zone's staged and owned data, in batches.
+
+        Staged data come first, so that data which an image takes over meanwhile are not missed.
+        """
         await adoption.completed(store)
         for table in ("staged", owners.TABLE):
             after = b""
@@ -230,7 +246,11 @@ class Repair:
                 await asyncio.sleep(_PAUSE_S)
 
     async def _with_containers(self, store: Store, problems: list[str]) -> AsyncIterator[Wanted]:
-        """`_wanted`, and all packs and manifests that a gateway has: a sweep decides which of those can go."""
+        """Yield batches of the files that need copies: the zone's data, then all packs and manifests that any gateway
+        has.
+
+        Garbage collection, not repair, decides which packs and manifests are obsolete.
+        """
         async for wanted in self._wanted(store):
             yield wanted
         for name, digit in product(filter(self._stores.may_have_manifests, self._stores.replicated), sorted(KEY_CHARS)):
@@ -245,11 +265,11 @@ class Repair:
                 yield dict.fromkeys(some)
 
     async def _complete(self, store: Store, file: _File, problems: list[str]) -> bool:
-        """Bring one file to its number of copies; returns whether it has them."""
+        """Copy a file until it has enough copies and none is truncated. Return whether it needs no further repair."""
         holders = file.holders
         sizes = file.sizes
         is_whole = True
-        # Copies that were cut short are replaced in any case.
+        # Truncated copies are replaced in any case.
         for target in sorted(spread(file.key, [*sizes.keys() - holders]), key=lambda gateway: sizes[gateway] is None):
             if sizes[target] is None and len(holders) >= self._stores.copies:
                 break
@@ -289,7 +309,10 @@ class Repair:
                 yield piece
 
     async def _delete_left(self, store: Store) -> None:
-        """Delete the copies that gateways kept because they were away; forget those of removed ones."""
+        """Delete the copies whose delete a gateway missed while it was unreachable. Runs until cancelled.
+
+        For a gateway that was removed from the group, only the records are dropped.
+        """
         while True:
             await asyncio.sleep(store.limits.retry_delay_max_s)
             after = b""
@@ -307,13 +330,13 @@ class Repair:
 
 
 async def _is_on(pack_stores: list[PackStore], key: str) -> bool:
-    """Whether one of them has a manifest of the data, and its packs."""
+    """Return whether any of the pack stores has the manifest for the data `key`, and all of its packs."""
     found = [await Manifest.open(pack_store, key) for pack_store in pack_stores]
     return any([await manifest.has_packs() for manifest in found if manifest is not None])
 
 
 def _is_gone(store: Store, key: str) -> bool:
-    """Whether the data have become garbage, or were deleted."""
+    """Return whether the data were deleted or have become garbage. Always False for a pack or manifest."""
     if is_container(key):
         return False
     read = store.read()

@@ -53,10 +53,10 @@ _ERRORS: dict[int, type[errors.GatewayError]] = {
 }
 # After a start or a pause of this peer, its links to running peers are open within this time.
 _RELINK_S = 1.0
-# Reads for which the first one waits, while more keep arriving: some milliseconds.
+# The most reads that are gathered to share one read index, while more keep arriving: some milliseconds' worth.
 _READS_TOGETHER_MAX = 64
 _GATHER_MAX_S = 0.02
-# How long reads wait for a leader that lives and is slow. Below the timeouts of balancers and clients.
+# How long reads wait for a leader that is alive but slow. Below the timeouts of load balancers and clients.
 _SLOW_LEADER_MAX_S = 20.0
 # The map holds the state, the next one while a snapshot arrives, and the log. It is sparse.
 _MAP_FACTOR = 3
@@ -66,7 +66,7 @@ _LOG_KEEP_BYTES = 32 * MIB
 
 
 def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
-    """The limits of the Raft engine in a gateway."""
+    """Derive the Raft engine's limits from the gateway's limits and the group's settings."""
     growth = max(1, limits.store_soft_limit_bytes / EngineLimits.db_soft_limit_bytes)
     return EngineLimits(
         map_size_bytes=_MAP_FACTOR * limits.store_map_size_bytes,
@@ -80,20 +80,26 @@ def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
 
 
 def translated(error: engine_errors.RegistryError) -> errors.GatewayError:
-    """An error of the Raft engine as one of the gateway."""
+    """Convert an error of the Raft engine into the corresponding GatewayError."""
     if isinstance(error, engine_errors.NotLeader):
         return errors.NotLeader(error.message)
     return _ERRORS.get(error.http_status, errors.Unavailable)(error.message)
 
 
 def _of_witness(timing: Timing) -> Timing:
-    """A witness waits longer on average before it stands for election, so that a gateway mostly wins."""
+    """Return `timing` with a longer average election timeout for a witness, so that a gateway usually wins
+    elections.
+    """
     spread_s = timing.raft_max_timeout_s - timing.raft_min_timeout_s
     return replace(timing, raft_max_timeout_s=timing.raft_max_timeout_s + spread_s)
 
 
 class Replica(Host):
-    """Call `start` within a running event loop. Raises ConfigError if the peer's directory or store can't be used."""
+    """The Raft node of a gateway or witness, whose state machine is the zone's database.
+
+    Call `start` within a running event loop. The constructor raises ConfigError if the peer's directory or Raft store
+    can't be used.
+    """
 
     links: PeerLinks
 
@@ -150,7 +156,9 @@ class Replica(Host):
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def on_tick(self, listener: Callable[[state.Changes], None]) -> None:
-        """Call `listener` after every tick, with the rows that it changed. A snapshot is not among them."""
+        """Call `listener` after every Raft tick with the rows that it changed, excluding those of an installed
+        snapshot.
+        """
         self._tick_listeners.append(listener)
 
     def on_period(self, listener: Callable[[], None]) -> None:
@@ -158,11 +166,13 @@ class Replica(Host):
         self._period_listeners.append(listener)
 
     def on_leave(self, listener: Callable[[str | None], None]) -> None:
-        """Call `listener(successor)` when this leader should hand over."""
+        """Call `listener(successor)` when this leader should transfer leadership."""
         self._leave_listeners.append(listener)
 
     def require_of_gateways(self, works: Callable[[str], bool]) -> None:
-        """Another gateway gets a vote or leadership from this peer only while `works(name)`."""
+        """Add a condition, `works(name)`, that a gateway must meet before this peer promotes it or transfers leadership
+        to it.
+        """
         self._requirements.append(works)
 
     def works(self, name: str) -> bool:
@@ -178,18 +188,24 @@ class Replica(Host):
         self.raft.append(payload, done)
 
     def refusal(self) -> str | None:
-        """Return why growth is refused: no majority of the voters has disk space for it."""
+        """Return the message for refusing new metadata if no majority of the voters has enough disk space, else
+        None.
+        """
         return self.raft.storage_reports.refusal()
 
     def free_bytes_of_others(self) -> int:
-        """Return the disk space of a majority that could go on without this gateway; 0 if there is none."""
+        """Return the free disk space of a majority that could continue without this gateway; 0 if there is none."""
         reports = self.raft.storage_reports
         has_successor = any(self.can_lead(name) and reports.has_space(name) for name in self.gateways())
         return reports.free_bytes_of_others() if has_successor else 0
 
     def damaged(self, table: str) -> None:
-        """Other peers have the row intact, so this one must not set it aside for all: it fails what needs the row, and
-        stops when the group can spare it. Alone, it treats the row as a single gateway does."""
+        """Handle a checksum mismatch in a row of `table`: report local corruption and raise DiskDamaged.
+
+        Other peers have the row intact, so this peer must not quarantine it for all. It fails the operations that need
+        the row, and stops when the group can spare it. A group's only peer does nothing here, and treats the row as a
+        single gateway does.
+        """
         if self.raft.others:
             self.raft.damage.report(f"the checksum of a row in the table {table} does not match")
             raise DiskDamaged(table)
@@ -202,7 +218,9 @@ class Replica(Host):
     # The peers.
 
     def gateways(self) -> list[str]:
-        """The voters that are no witnesses, with this one if it is such a voter."""
+        """Return the sorted names of the voters that are gateways rather than witnesses, including this peer if it is
+        one.
+        """
         members = self.raft.members.effect.members
         return sorted(name for name, member in members.items() if member.votes and member.api)
 
@@ -214,7 +232,9 @@ class Replica(Host):
             listener(to)
 
     def successor(self) -> str | None:
-        """Choose among the other gateways that can lead now: a fit gateway first, then the longest log."""
+        """Choose the gateway to transfer leadership to, preferring a healthy one, then the longest log; None if none
+        can lead.
+        """
         able = filter(self.can_lead, self.gateways())
         return max(
             able, key=lambda name: (self.leadership.is_fit(name), self.raft.match_index(name) or 0), default=None
@@ -288,11 +308,16 @@ class Replica(Host):
                     raise
 
     def was_busy(self, stalled_s: float) -> bool:
-        """Whether load may explain a late answer. `stalled_s` was `raft.stalls.total_s` when the wait began."""
+        """Return whether load, at this peer or another, may explain a late response.
+
+        `stalled_s` is the value that `raft.stalls.total_s` had when the wait began.
+        """
         return self.raft.pace.others_are_busy or self.raft.stalls.total_s > stalled_s
 
     async def _gather(self) -> None:
-        """Let requests that have arrived get this far. A read index costs the group as much as several reads."""
+        """Wait briefly while more reads keep arriving, so that they share one read index, which costs as much as
+        several reads.
+        """
         gathered = 0
         until = now() + _GATHER_MAX_S
         while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX and now() < until:
@@ -301,10 +326,10 @@ class Replica(Host):
                 await asyncio.sleep(0)
 
     def no_quorum(self) -> NoQuorum:
-        """The refusal of a request that found no leader in time."""
+        """Return the error for a request that reached no leader or quorum in time."""
         return NoQuorum("this gateway can't reach a majority of its zone's gateways now; try again", retry_after_s=1)
 
-    # Duties.
+    # Periodic work.
 
     def _ticked(self, _seconds: float) -> None:
         changes = self._changes
@@ -356,7 +381,9 @@ class Replica(Host):
         return super()._why_removed()
 
     async def _promote(self, learners: list[str]) -> None:
-        """A declared gateway that asks becomes a learner, and a learner a voter as soon as it has caught up."""
+        """Add the statically configured gateways that want to join as learners, and promote the learners that have
+        caught up.
+        """
         while self._newcomers:
             name = self._newcomers.pop()
             try:
@@ -370,7 +397,7 @@ class Replica(Host):
     # Status.
 
     def problem(self) -> str | None:
-        """What is wrong with the group, as far as this peer knows."""
+        """Return a status message with the group's problems that this peer knows, or None if there are none."""
         raft = self.raft
         away = self._away()
         found = [f"not connected with {', '.join(away)}"] if away and not self._stuck() else []
@@ -383,7 +410,9 @@ class Replica(Host):
         return "; ".join(filter(None, [*found, self.holder.problem()])) or None
 
     def status(self) -> dict[str, Any]:
-        """Plain values for the status document. Only the leader knows which peers are `connected` and `behind`."""
+        """Return this peer's Raft status for the status document. Only the leader knows the peers' `connected` and
+        `behind`.
+        """
         raft = self.raft
         return {
             "name": self.name,

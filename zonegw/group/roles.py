@@ -1,7 +1,7 @@
-"""The role of a gateway in its group.
+"""Switches a gateway of a group between the roles of leader and follower.
 
-The subsystems are made anew whenever the role changes. So a new leader begins exactly as a single gateway does after a
-crash: from what is committed. A follower's subsystems only answer reads.
+The subsystems are rebuilt whenever the role changes. So a new leader starts exactly as a single gateway does after a
+crash: from the committed state. A follower's subsystems only read the database.
 """
 
 import asyncio
@@ -35,7 +35,11 @@ _FOLLOWED = frozenset(state.CODES[table][0] for table in Role.FOLLOWED)
 
 
 class GroupRole(Role):
-    """One role in one term. `snapshots` were installed when it began. `writes` are the requests under way."""
+    """The subsystems of a group's gateway for one period as leader or follower.
+
+    `term` and `snapshots` are the Raft term and the count of installed snapshots when the period began. `writes` has
+    the timeouts of the running writes, through which they are aborted when it ends.
+    """
 
     store: ReplicatedStore
 
@@ -48,11 +52,11 @@ class GroupRole(Role):
 
 
 class Roles:
-    """Follows the Raft node from `start` on.
+    """Keeps the gateway's current role in step with its Raft node, admits writes, and transfers leadership.
 
-    `new_uplink()` makes the link to the registry. `tasks(role)` are the background tasks of a role. `fail(error)` ends
-    the process. `keeps_uploads()`: whether every successor would let the uploads under way go on. The other
-    keyword arguments are those of `Role`.
+    Roles change only after `start`. `new_uplink()` creates the link to the registry. `tasks(role)` returns a role's
+    background tasks. `fail(error)` ends the process. `keeps_uploads()` returns whether running uploads would survive a
+    transfer to any successor. The other keyword arguments are passed to `Role`.
     """
 
     def __init__(
@@ -82,7 +86,7 @@ class Roles:
         self._new_uuid = new_uuid
         self._keeps_uploads = keeps_uploads
         self._is_running = self._is_handing_over = False
-        # By whether they are long: the writes under way, and the kinds of which new ones have to wait.
+        # Both are keyed by `is_long`: the number of running writes, and the kinds of new writes that must wait.
         self._busy: Counter[bool] = Counter()
         self._held: set[bool] = set()
         self._changed = asyncio.Event()
@@ -104,7 +108,7 @@ class Roles:
         role.background.start(role.sync.retirement.until_retired(self._tasks(role)), self._fail)
 
     async def stop(self) -> None:
-        """End the present role; no other one follows."""
+        """End the current role without starting another, and wait until its background tasks have stopped."""
         self._is_running = False
         if self._leaving is not None:
             self._leaving.cancel()
@@ -138,7 +142,9 @@ class Roles:
             self._fail(error)
 
     def _may_lead(self) -> bool:
-        """Whether this peer is elected, and its state has its whole log."""
+        """Return whether this peer is the elected leader, has applied its whole log, and is not transferring
+        leadership.
+        """
         raft = self._replica.raft
         is_current = raft.status.has_applied_own_term() and raft.applied == raft.journal.last_index
         return is_current and not self._is_handing_over
@@ -187,7 +193,9 @@ class Roles:
         return role
 
     def _end(self, role: GroupRole) -> None:
-        """Reads, uploads and imports under way go on. Writes end."""
+        """End a role: abort its writes and background tasks, and close its uplink. Running reads, uploads and imports
+        continue.
+        """
         role.store.end()
         role.background.cancel()
         for write in role.writes:
@@ -209,7 +217,7 @@ class Roles:
         self._changed = asyncio.Event()
 
     async def changed(self, wait_s: float) -> None:
-        """Wait until the role, the leader or what `takes` writes may have changed, for `wait_s` at most."""
+        """Wait up to `wait_s` for a possible change of the role, the leader, or the admission of writes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self._changed.wait()
@@ -218,16 +226,22 @@ class Roles:
 
     @property
     def holds(self) -> bool:
-        """Whether writes wait for a leadership transfer, which is bounded."""
+        """Whether new writes are being held back for a leadership transfer, which takes a bounded time."""
         return bool(self._held)
 
     def takes(self, *, is_long: bool) -> bool:
-        """Whether `write` may begin now."""
+        """Return whether this gateway accepts a write now: it leads, and no leadership transfer holds such writes
+        back.
+        """
         return self.current.store.is_writable and is_long not in self._held
 
     async def write(self, work: Callable[[Role], Awaitable[T]], *, is_long: bool = False) -> T:
-        """Run a use case that may write; one that `is_long` waits for image data or for the registry. Raises NotLeader
-        unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
+        """Run a use case that may write, as the leader. `is_long` marks one that waits for image data or for the
+        registry.
+
+        Raises NotLeader unless this gateway accepts the write (`takes`), OutcomeUnknown if it loses leadership
+        meanwhile, and the errors of `work`.
+        """
         if not self.takes(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")
         role = self.current
@@ -256,8 +270,10 @@ class Roles:
                 self._notify()
 
     async def _confirm(self, role: GroupRole) -> None:
-        """An answer without a commit of its own holds only if what it has read is committed, and if no other gateway
-        has taken over meanwhile."""
+        """Wait until everything read so far is committed, and raise OutcomeUnknown unless this gateway still leads.
+
+        A response that has no commit of its own is valid only after this check.
+        """
         await role.store.durable()
         with suppress(GatewayError):
             await self._replica.caught_up()
@@ -268,8 +284,11 @@ class Roles:
     # Leadership transfer.
 
     async def hand_over(self, to: str | None = None) -> str:
-        """Transfer leadership to a gateway, by default the one with the longest log, and return its name. New writes
-        wait meanwhile, and those under way may end first. Raises NotLeader, BadRequest, Conflict, Unavailable."""
+        """Transfer leadership to the gateway `to`, by default the best candidate, and return the new leader's name.
+
+        New writes wait meanwhile, and running writes get time to finish. Raises NotLeader, BadRequest, Conflict or
+        Unavailable.
+        """
         if to == self._replica.name and self.current.leads:
             return to
         self._check_successor(to)
@@ -314,7 +333,9 @@ class Roles:
         return successor
 
     async def _hold(self, wait_s: float, *, is_long: bool) -> None:
-        """Begin no more writes of this kind, and wait for those under way."""
+        """Hold back new long or short writes, as `is_long` selects, and wait up to `wait_s` for the running ones to
+        finish.
+        """
         self._held.add(is_long)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
@@ -324,7 +345,7 @@ class Roles:
                     await self.changed(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:
-        """Become a follower, after the background tasks have recorded their end."""
+        """Switch to the follower role, after giving the background tasks time to stop and commit their last writes."""
         role = self.current
         self._is_handing_over = True
         try:

@@ -1,9 +1,10 @@
-"""Which gateway of a group answers a request.
+"""Routes each request to the gateway of the group that must serve it.
 
-A read is answered where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
-at the leader: a follower identifies the client, and forwards the request with that identity. It is sent a second time
-only if the first gateway has surely not begun it. Uploads and imports stay where they arrive, and ask the leader in
-steps (`leader`); beside a gateway of release 922449c, which may lead next, they are writes like others.
+A read is served where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
+at the leader: a follower authenticates the client, and forwards the request with that identity. The request is resent
+only if its first recipient has certainly not started it. Uploads and imports stay where they arrive, and send steps to
+the leader (`leader`). While a gateway of release 922449c is connected, which may lead next, they are forwarded like
+other writes.
 """
 
 import asyncio
@@ -44,10 +45,10 @@ from zonegw.patience import patiently
 
 T = TypeVar("T")
 
-# The answer of a gateway that doesn't lead, and has not begun the request.
+# The HTTP status from a gateway that doesn't lead, and has not started the request.
 MISDIRECTED = 421
 ORIGIN_HEADER = "X-Zonegw-Origin"
-# Between two attempts while the same gateway counts as the leader.
+# The pause between two attempts while the same gateway counts as the leader.
 _RETRY_S = 0.05
 _OF_CONNECTION = frozenset(
     {
@@ -64,12 +65,12 @@ _OF_CONNECTION = frozenset(
     }
 )
 _NOT_FORWARDED = _OF_CONNECTION | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
-# The write for which this task asks the leader.
+# The client's write request for which the current task contacts the leader.
 _WRITE: ContextVar[web.Request | None] = ContextVar("write", default=None)
 
 
 class Kind(Enum):
-    """How a route is served."""
+    """The category of a route, which determines whether the receiving gateway or the leader serves it."""
 
     LOCAL = auto()  # about this machine
     READ = auto()
@@ -84,7 +85,7 @@ _IN_STEPS = {Body.DATA: Kind.UPLOAD, Body.DATA_OR_NONE: Kind.UPLOAD_OR_WRITE, Bo
 
 
 class _Origin(msgspec.Struct, array_like=True):
-    """What the first gateway has found out about a request: a client's identity, or the zone that sent it."""
+    """The context that a follower forwards with a request, including the authenticated client or the calling zone."""
 
     identity: Identity | None
     request_id: str | None
@@ -93,12 +94,14 @@ class _Origin(msgspec.Struct, array_like=True):
 
 
 class _Misdirected(Exception):
-    """The gateway that was asked does not lead, or can't be reached, and has done nothing."""
+    """The presumed leader doesn't lead or is unreachable, and the request had no effect, so it can be retried."""
 
 
 class Surface:
-    """The routes of one listener, whose handlers are those of the present role. At the leader's API they are below
-    `prefix`."""
+    """The routes of one listener, such as the Images API, with their handlers taken from the current role.
+
+    Forwarded requests reach them below `prefix` in the leader's internal API.
+    """
 
     def __init__(self, prefix: str, routes_of: Callable[[Role], Routes], kind_of: Callable[[str, str], Kind]) -> None:
         self.prefix = prefix
@@ -122,7 +125,7 @@ class Surface:
 
 
 class Router:
-    """Gives requests to the present role or to the leader."""
+    """The dispatcher that serves each request in this gateway's current role, or forwards it to the group's leader."""
 
     def __init__(self, config: Config, rules: GroupRules, replica: Replica, roles: Roles, peers: Peers) -> None:
         self._limits = config.limits
@@ -143,7 +146,9 @@ class Router:
     # Routes.
 
     def routes(self, surface: Surface) -> Routes:
-        """For the listener of `surface`."""
+        """Return the routes for the listener of `surface`, with handlers that serve locally or forward to the
+        leader.
+        """
 
         def serving(place: int, kind: Kind) -> Handler:
             async def serve(request: web.Request) -> web.StreamResponse:
@@ -160,7 +165,7 @@ class Router:
         ]
 
     def forwarded_routes(self, surface: Surface) -> Routes:
-        """For the API at which other gateways forward requests."""
+        """Return the routes of `surface` for the internal API, at which the leader receives forwarded requests."""
 
         def serving(place: int, kind: Kind) -> Handler:
             return partial(self._serve_forwarded, surface, place, kind)
@@ -178,7 +183,7 @@ class Router:
     # Stopping.
 
     def close_connections(self) -> None:
-        """From now on each answer ends its connection, so that clients connect elsewhere."""
+        """Close each client connection after its next response, so that clients reconnect to another gateway."""
         self._is_stopping = True
 
     async def _counted(self, serving: Awaitable[T]) -> T:
@@ -191,7 +196,7 @@ class Router:
                 self._idle.set()
 
     async def idle(self) -> None:
-        """Wait until no request is under way."""
+        """Wait until no request is being served."""
         while self._running:
             self._idle.clear()
             await self._idle.wait()
@@ -238,7 +243,11 @@ class Router:
         await patiently(self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s)
 
     def _prepares_backup(self, request: web.Request) -> bool:
-        """Nova reads and updates a snapshot's image before it sends the data, and gives up after a few seconds."""
+        """Return whether the request reads or updates the image of an instance snapshot that has no data yet.
+
+        Nova does so before it uploads, and gives up after a few seconds of errors. So these requests wait longer for a
+        quorum.
+        """
         resource = request.match_info.route.resource
         if request.method == "DELETE" or resource is None or resource.canonical != "/v2/images/{id}":
             return False
@@ -255,8 +264,11 @@ class Router:
     async def at_leader(
         self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, is_long: bool = False
     ) -> T:
-        """`here()` if this gateway takes writes, else `there(leader)`, which `ask`s it. Raises NoQuorum if no leader
-        takes the work within `leader_wait_s`; the time of a leadership transfer doesn't count."""
+        """Run work at the leader: `here()` if this gateway accepts writes, else `there(leader)`, which must use `ask`.
+
+        Raises NoQuorum, or PeerAway if the leader's API is unreachable, if no leader accepts the work within
+        `leader_wait_s`. The time of a leadership transfer doesn't count.
+        """
         roles = self._roles
         replica = self._replica
         left_s = self._rules.leader_wait_s
@@ -286,7 +298,10 @@ class Router:
         body: bytes | AsyncIterator[bytes] | None,
         headers: list[tuple[str, str]] | None = None,
     ) -> Answer:
-        """The leader's answer, within `at_leader`. Raises OutcomeUnknown."""
+        """Send a request to the leader and return its response. Use it only within `at_leader`, which handles retries.
+
+        Raises OutcomeUnknown if the leader fails during a request that may have taken effect.
+        """
         try:
             answer = await self._peers.ask(leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s)
         except PeerAway as away:
@@ -333,7 +348,7 @@ class Router:
         if not has_data:
             await self._read_body(request)
         if not await self._takes_forwarded(is_long=has_data or WAIT_S in request):
-            if has_data:  # those that have waited for a transfer must not reach a successor of 922449c all at once
+            if has_data:  # uploads that waited for a transfer must not reach a successor of 922449c all at once
                 async with self._sending_back:
                     await asyncio.sleep(_RETRY_S)
             return misdirected(request)
@@ -342,12 +357,14 @@ class Router:
         try:
             return await self._counted(self._run(surface, place, await self._by_body(kind, request), request))
         except NotLeader:
-            if kind is not Kind.CONTROL:  # those are safe to repeat
+            if kind is not Kind.CONTROL:  # control requests are safe to repeat
                 raise
             return misdirected(request)
 
     async def _takes_forwarded(self, *, is_long: bool) -> bool:
-        """Whether this gateway takes a write, after a leadership transfer that is under way."""
+        """Wait until no leadership transfer holds the write back, then return whether this gateway accepts it as the
+        leader.
+        """
         while self._roles.holds and not self._roles.takes(is_long=is_long):
             await self._roles.changed(self._rules.leader_wait_s)
         return self._roles.takes(is_long=is_long)
@@ -362,11 +379,13 @@ def misdirected(request: web.Request) -> web.Response:
 
 
 async def _not_yet(_request: web.Request) -> None:
-    """The body is asked for when it is certain that this gateway takes the request."""
+    """Suppress aiohttp's automatic "100 Continue". It is sent later, once this gateway has accepted the request."""
 
 
 def _passed_on(request: web.Request) -> list[tuple[str, str]]:
-    """The headers that the leader needs. Raises BadRequest for metadata that are not UTF-8."""
+    """Return the request's headers to forward to the leader. Raises BadRequest for image metadata that are not
+    UTF-8.
+    """
     headers = []
     for name, value in request.headers.items():
         if name.lower() in _NOT_FORWARDED:
@@ -394,14 +413,21 @@ def _adopt(request: web.Request) -> None:
 
 
 def kind_in_images_api(method: str, path: str) -> Kind:
-    """Each gateway has a cache of its own, as in Glance. Only the leader knows the limits in Keystone."""
+    """Classify a route of the Images API as a local read or as a write for the leader.
+
+    Cache routes count as reads, because each gateway has its own cache, as in Glance. The usage route counts as a
+    write, because only the leader knows the limits in Keystone.
+    """
     if path.startswith("/v2/cache") or (method in ("GET", "HEAD") and path != "/v2/info/usage"):
         return Kind.READ
     return Kind.WRITE
 
 
 def kind_for_zones(method: str, _path: str) -> Kind:
-    """A POST of another zone reads ranges, or is an order, which works in steps."""
+    """Classify a route of the interzone API: GET and POST are served locally, and other methods by the leader.
+
+    A POST either reads ranges or orders a copy, which sends its own steps to the leader.
+    """
     return Kind.LOCAL if method in ("GET", "POST") else Kind.WRITE
 
 

@@ -1,4 +1,4 @@
-"""How the state of a group is verified: each row against its checksum, and all of them against the digest in the head.
+"""Scrubs a group's replicated state: verifies each row against its checksum, and their sum against the state's digest.
 
 A state that release 922449c has changed has no digest. Its first scrub makes one; until then the peer takes no part in
 comparisons.
@@ -8,12 +8,14 @@ from raftreg.raft.digests import StateChecks
 from raftreg.storage.view import RowWatch, View
 from zonegw.group import state
 
-# A disk that loses whole pages damages very many rows.
+# Findings are capped because a disk that loses whole pages corrupts very many rows.
 _FINDINGS_MAX = 20
 
 
 class Pass:
-    """One scrub in bounded steps. Entries that are applied meanwhile keep its `watch` true."""
+    """One scrub of the state, in bounded steps. Entries that are applied meanwhile adjust its running sum in
+    `watch`.
+    """
 
     def __init__(self) -> None:
         self.watch = RowWatch()
@@ -22,7 +24,9 @@ class Pass:
         self.findings: list[str] = []
 
     def step(self, view: View, rows_max: int, bytes_max: int) -> bool:
-        """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
+        """Verify the next rows, up to `rows_max` and about `bytes_max` but at least one. Return whether the scrub is
+        complete.
+        """
         rows_end = self.rows + rows_max
         size = 0
         for key, row in view.scan(self.watch.position, state.PARTS):

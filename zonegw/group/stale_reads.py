@@ -1,7 +1,8 @@
-"""Reads at a gateway without a majority (`images.stale_reads`).
+"""Serves reads at a gateway that can't reach a majority of its group (`images.stale_reads`).
 
-It shows and sends the active images that it has, so that servers still boot, and marks these answers. Everything else
-gets 503, never 404 or 403: the image may have been made or shared since, and clients take those answers as final.
+The gateway serves the metadata and data of the active images that it has, so that servers still boot, and marks these
+responses as stale. Everything else gets 503, never 404 or 403: the image may have been created or shared since, and
+clients treat those statuses as final.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,7 +22,9 @@ _BY_NUMBER = "/v1/images/{id}"
 
 
 class StaleReads:
-    """With a majority, or without the setting, a read sees every write that was acknowledged before it."""
+    """Serves reads linearizably or, without a majority and with `images.stale_reads`, from possibly stale local
+    state.
+    """
 
     def __init__(self, config: Config, replica: Replica, roles: Roles) -> None:
         self._is_on = config.stale_reads
@@ -31,7 +34,10 @@ class StaleReads:
     async def serve(
         self, request: web.Request, handle: Callable[[Role], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Answer a read with `handle`. Raises NoQuorum, and what `handle` raises."""
+        """Serve a read with `handle` once this gateway has caught up, or as a stale read if that is allowed.
+
+        Raises NoQuorum, and the errors of `handle`.
+        """
         replica = self._replica
         try:
             await replica.caught_up(waits_for_majority=not self._is_on)
@@ -50,7 +56,7 @@ class StaleReads:
 
 
 def _is_for_active_image(role: Role, request: web.Request) -> bool:
-    """Raises NotFound, Forbidden."""
+    """Return whether the request reads a single image that is active. Raises NotFound or Forbidden for that image."""
     resource = request.match_info.route.resource
     name = request.match_info.get("id", "")
     path = None if resource is None else resource.canonical

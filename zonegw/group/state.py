@@ -25,20 +25,23 @@ CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
 CHECKSUM_BYTES: Final = 4
 # LMDB's limit, less the code of the table.
 KEY_BYTES_MAX: Final = 510
-# Of the changes in one entry. With one more row it stays far below the 2 MiB that the engine takes.
+# The size of the changes in one entry. With one more row it stays far below the 2 MiB that the engine accepts.
 PART_BYTES_MAX: Final = 512 << 10
 DIGEST_MODULUS: Final = 1 << 64
 OTHER_ROWS: Final = "the rows of the state are not those that its digest was made of"
 
 Changes = list[tuple[bytes, bytes | None]]
-"""Keys with the code of their table, and their new `sealed` values; None deletes."""
+"""A list of row changes: each key with its table's code, and its new value with checksum, or None to delete the row."""
 
 
 class Head(msgspec.Struct, array_like=True):
-    """`commit` names the last commit, `counts` are the rows by table. Of the commit `partial`, `parts` wait.
+    """The header row of a group's replicated state, with its format and applied index.
+
+    `commit` is the ID of the last commit, and `counts` has the number of rows by table. `partial` is the ID of a split
+    commit of which `parts` parts have arrived.
 
     `digest` is the sum of the checksums of all rows. Release 922449c ignores it, and drops it with the first entry that
-    it applies. So it is true wherever it is present, and the format is the same.
+    it applies. So it is correct wherever it is present, and the format is the same.
     """
 
     format: int = FORMAT
@@ -51,7 +54,10 @@ class Head(msgspec.Struct, array_like=True):
 
 
 class _Entry(msgspec.Struct, array_like=True):
-    """`changes` is a piece of the encoded `Changes`. Only the last part has `counts`."""
+    """The payload of a log entry: one part of the commit `commit`, which was computed on top of the commit `base`.
+
+    `changes` is a slice of the encoded `Changes`. Only the last part has `counts`.
+    """
 
     format: int
     base: bytes
@@ -68,7 +74,7 @@ _changes = msgspec.msgpack.Decoder(Changes).decode
 
 
 def read_head(view: View) -> Head:
-    """Raises UnknownLevel for the state of a newer release."""
+    """Read the header row of the replicated state. Raises UnknownLevel if it has the format of a newer release."""
     packed = view.get(HEAD)
     head = Head() if packed is None else _head(packed)
     _check_format(head.format)
@@ -90,7 +96,10 @@ def _check_format(found: int) -> None:
 
 
 def sealed(key: bytes, value: bytes) -> bytes:
-    """A value as the state has it. Its checksum tells damage of one disk from a row that is bad at all gateways."""
+    """Return `value` prefixed with the CRC-32 of key and value, as the replicated state stores it.
+
+    The checksum distinguishes corruption of one disk from a row that is invalid at all gateways.
+    """
     return zlib.crc32(value, zlib.crc32(key)).to_bytes(CHECKSUM_BYTES, "big") + value
 
 
@@ -99,12 +108,12 @@ def is_intact(key: bytes, row: bytes) -> bool:
 
 
 def checksum(row: bytes | None) -> int:
-    """What a `sealed` value adds to the digest."""
+    """Return a stored row's checksum as an integer, which is its contribution to the state's digest; 0 for None."""
     return 0 if row is None else int.from_bytes(row[:CHECKSUM_BYTES], "big")
 
 
 def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """All rows of a state, for a snapshot. Raises DamagedRecord."""
+    """Yield the rows of a snapshot unchanged, verifying their checksums and the digest. Raises DamagedRecord."""
     digest = None
     total = 0
     for piece in rows:
@@ -127,7 +136,7 @@ def entries(
     counts: Sequence[int],
     part_bytes: int = PART_BYTES_MAX,
 ) -> Iterator[bytes]:
-    """The log entries of one commit, which follows the commit `base`."""
+    """Encode a commit's changed rows as one or more log entries. `base` is the ID of the preceding commit."""
     coded = ((CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items())
     changes = _encode([(key, None if value is None else sealed(key, value)) for key, value in coded])
     for part, start in enumerate(range(0, len(changes), part_bytes)):
@@ -137,7 +146,9 @@ def entries(
 
 
 def may_change(payload: bytes, table: str, key: bytes) -> bool:
-    """Whether an entry changes this row. One part of a large commit can't be read alone, so it may."""
+    """Return whether a log entry may change this row. A part of a split commit can't be decoded alone, so it always
+    may.
+    """
     if not payload:
         return False
     entry = _entry(payload)

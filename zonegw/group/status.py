@@ -1,4 +1,4 @@
-"""The status of a gateway in a group. Only the leader talks to the registry, so the others report what it says."""
+"""The status of a gateway in a group. Only the leader syncs with the registry, so followers relay its status."""
 
 import asyncio
 from contextlib import suppress
@@ -21,17 +21,17 @@ from zonegw.group.roles import Roles
 
 STATUS_PATH = "/status"
 _ASK_EVERY_S = 0.5
-# How long a report holds: over a change of the leader.
+# How long a leader's report stays valid: long enough to bridge a change of leader.
 _VALID_S = 3.0
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
-    """The checks of /readyz that gateways and witnesses of a group have."""
+    """Return the /readyz checks that both gateways and witnesses of a group have."""
     return {"voting": votes(replica.raft), "quorum": refused_by(replica.caught_up)}
 
 
 def gauges_of_peer(replica: Replica) -> dict[str, Any]:
-    """Values of the gauges in `zonegw.metrics` that gateways and witnesses of a group have."""
+    """Return the values of the gauges in `zonegw.metrics` that both gateways and witnesses of a group have."""
     raft = replica.raft
     integrity = replica.integrity.status()
     connected = {name: raft.is_connected(name) for name in raft.others}
@@ -51,7 +51,7 @@ def gauges_of_peer(replica: Replica) -> dict[str, Any]:
 
 
 def gauges_of_witness(replica: Replica) -> dict[str, Any]:
-    """All gauges of a witness."""
+    """Return the gauge values of a witness: those of every peer, plus its errors and disk space."""
     return gauges_of_peer(replica) | {
         "error": {"group": 1} if replica.problem() else {},
         "disk_free_bytes": replica.store.free_disk_bytes(),
@@ -60,7 +60,7 @@ def gauges_of_witness(replica: Replica) -> dict[str, Any]:
 
 
 class LeaderReports:
-    """The last status document of a leader, which may have been this gateway."""
+    """A cache of the latest status document from the group's leader, which may have been this gateway."""
 
     def __init__(self, replica: Replica, peers: Peers) -> None:
         self._replica = replica
@@ -71,7 +71,7 @@ class LeaderReports:
 
     @property
     def document(self) -> dict[str, Any] | None:
-        """None if it is too old."""
+        """The leader's latest status document, or None if it is missing or older than _VALID_S."""
         return self._document if age_now() - self._asked_at < _VALID_S else None
 
     @property
@@ -80,7 +80,10 @@ class LeaderReports:
         return DEGRADED if document is None else str(document["state"])
 
     def staleness_s(self) -> float | None:
-        """It holds under every later leader too, since the catalogue never goes back."""
+        """Return the catalogue's staleness in seconds according to the leaders' reports; None if none has reported it.
+
+        The bound stays valid under later leaders, since the catalogue is never rolled back.
+        """
         return None if self._complete_to is None else age_now() - self._complete_to
 
     def note(self, document: dict[str, Any], asked_at: float) -> None:
@@ -91,7 +94,7 @@ class LeaderReports:
             self._complete_to = max(complete_to, self._complete_to or complete_to)
 
     async def ask(self) -> None:
-        """Get a new report, if another gateway leads."""
+        """Fetch and cache the leader's status document, if another gateway leads and responds."""
         leader = self._replica.raft.leader
         asked_at = age_now()
         if leader is None or leader not in self._peers.linked():
@@ -103,7 +106,9 @@ class LeaderReports:
 
 
 class GroupStatus:
-    """What `zonegw.api.admission.Status` asks for."""
+    """The state, health checks and status document of a gateway in a group. Implements
+    `zonegw.api.admission.Status`.
+    """
 
     def __init__(
         self, config: Config, replica: Replica, roles: Roles, peers: Peers, reports: LeaderReports, repair: Repair
@@ -117,7 +122,7 @@ class GroupStatus:
         self.is_stopping = False
 
     async def run(self) -> None:
-        """Keep the leader's report fresh; never returns."""
+        """Periodically refresh the cached status document of the leader. Runs until cancelled."""
         while True:
             await self.refresh()
             await asyncio.sleep(_ASK_EVERY_S)
@@ -149,12 +154,14 @@ class GroupStatus:
         return self._roles.current.status.cursor()
 
     async def reached(self, cursor: str) -> None:
-        if not self._replica.lacks_majority:  # else routing refuses the request, or marks its answer as stale
+        if not self._replica.lacks_majority:  # else routing refuses the request, or marks its response as stale
             await self._replica.caught_up()
         await self._roles.current.status.reached(cursor)
 
     async def check_health(self) -> None:
-        """Healthy means that this gateway is current, by the word of a majority, and is not about to stop."""
+        """Raise a GatewayError if this gateway is stopping, can't catch up with a quorum, or can't reach the leader's
+        API.
+        """
         if self.is_stopping:
             raise Unavailable("this gateway is stopping", retry_after_s=1)
         await self._replica.caught_up()
@@ -162,7 +169,7 @@ class GroupStatus:
             raise refusal
 
     def checks(self) -> dict[str, Check]:
-        """The checks of /readyz."""
+        """Return the readiness checks for /readyz, by name."""
         return {
             "shutdown": failing_if(lambda: self.is_stopping, "this gateway is stopping"),
             **readiness(lambda: self._roles.current.status),
@@ -173,7 +180,10 @@ class GroupStatus:
         }
 
     def settings(self) -> dict[str, str]:
-        """Digests of what must be the same at all gateways, and whose difference would show only now and then."""
+        """Return hashes of the settings that must be equal at all gateways, for comparison within the group.
+
+        A difference in them would otherwise show only as intermittent failures.
+        """
         file = self._config.auth.tokens_file
         stores = self._config.stores
         tokens = b""

@@ -1,8 +1,8 @@
-"""The zone's database at one gateway of a group, for as long as the gateway's role stays the same.
+"""The zone's database at a gateway of a group: a `Store` that commits through the Raft log.
 
-What the leader's use cases write stays in memory, laid over the replicated state, until the log entry with these rows
-is committed and applied. So nothing on a disk is ever taken back: when leadership ends, the memory is dropped, as the
-open transaction of a single gateway is in a crash.
+The leader's writes stay in memory, laid over the replicated state, until their log entry is committed and applied. So
+the state on disk is never rolled back: when leadership ends, the memory is dropped, like the open transaction of a
+single gateway in a crash.
 """
 
 import asyncio
@@ -40,16 +40,18 @@ Tables = dict[str, dict[bytes, bytes | None]]
 
 
 class State(Protocol):
-    """What a reader needs of the replicated state."""
+    """The interface through which `Rows` reads the replicated state and reports corruption."""
 
     def view(self) -> View: ...
 
     def damaged(self, table: str) -> None:
-        """A row of this table was changed on this disk. Raises, unless the row is to be used as it is."""
+        """Report that a row of `table` fails its checksum on this disk. Raises, unless the row is to be used as it
+        is.
+        """
 
 
 class Log(State, Protocol):
-    """What the store needs of the group's Raft node."""
+    """The part of the group's Raft node that `ReplicatedStore` uses."""
 
     def append(self, payload: bytes, done: Callable[[Any], None]) -> None: ...
 
@@ -61,7 +63,7 @@ class Log(State, Protocol):
 
 
 class Rows(Txn):
-    """The replicated state, for reading: all of it is on the disks of a majority."""
+    """A read-only view of the group's committed state, which verifies the checksum of each row."""
 
     __slots__ = ("_log",)
 
@@ -104,7 +106,10 @@ class Rows(Txn):
 
 
 class _Pending(Rows):
-    """The replicated state with `layers` of changes over it, the newest first. A transaction writes to the first."""
+    """A view of the replicated state with `layers` of uncommitted changes on top, newest first.
+
+    A transaction writes to the first layer.
+    """
 
     __slots__ = ("_counts", "_layers")
 
@@ -169,7 +174,7 @@ class _Pending(Rows):
 
 @dataclass(slots=True)
 class _Commit:
-    """Transactions that share a log entry. `last` is the number of the last one."""
+    """A batch of transactions that are replicated and committed together. `last` is the serial number of the last."""
 
     tables: Tables = field(default_factory=dict)
     callbacks: Callbacks = field(default_factory=dict)
@@ -180,10 +185,11 @@ class _Commit:
 
 
 class ReplicatedStore(Store):
-    """Writable if the gateway `leads`, until `end`. A leader's is made while no entry is under way.
+    """The zone's database at a gateway of a group, for the duration of one role. Commits go through the Raft log.
 
-    `written` counts the transactions that changed rows, `acknowledged` those of them that are committed. `is_copy`: see
-    `Store.was_copied`.
+    It is writable if the gateway `leads`, until `end`. A leader must create it while its whole log is applied.
+    `written` counts the transactions that changed rows, and `acknowledged` those that are committed. `is_copy` is the
+    result of `was_copied`.
     """
 
     def __init__(self, log: Log, directory: Path, limits: Limits, *, leads: bool, is_copy: bool = False) -> None:
@@ -206,7 +212,7 @@ class ReplicatedStore(Store):
         return self._leads
 
     def _commits(self) -> list[_Commit]:
-        """Those that are not applied yet, the newest first."""
+        """Return the commits that are not applied yet, newest first."""
         return [*self._under_way] if self._open is None else [self._open, *self._under_way]
 
     def read(self) -> Txn:
@@ -249,7 +255,10 @@ class ReplicatedStore(Store):
         await asyncio.sleep(0)
 
     def durable(self) -> asyncio.Future[None]:
-        """On the disks of a majority. The future has OutcomeUnknown if leadership ends before."""
+        """Return a future that resolves once everything written so far is on the disks of a majority.
+
+        It fails with OutcomeUnknown if leadership ends first.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if commits := self._commits():
             commits[0].waiters.append(future)
@@ -270,19 +279,27 @@ class ReplicatedStore(Store):
         return self._is_copy
 
     def _free_bytes(self) -> int:
-        """Return the disk space that limits growth. This disk doesn't, if the group can go on without it."""
+        """Return the free disk space for new metadata. If this disk is low, a majority without this gateway counts
+        too.
+        """
         own = super()._free_bytes()
         is_plenty = own >= self._scarce_below_bytes
         return own if is_plenty else max(own, self._log.free_bytes_of_others())
 
     def _lack(self, reserve_bytes: int) -> str | None:
-        """Return why growth is refused: this gateway lacks space, or no majority of the group has it."""
+        """Return why there is no space for new metadata, at this gateway or at a majority of the group; None if there
+        is.
+        """
         return super()._lack(reserve_bytes) or (self._log.refusal() if self._leads and not reserve_bytes else None)
 
     # The log.
 
     def propose(self) -> None:
-        """Append what was written since the last time, in a tick of the leader."""
+        """Append the transactions since the last proposal to the Raft log, as one commit. The leader calls this in its
+        ticks.
+
+        Nothing is appended while COMMITS_UNDER_WAY_MAX commits are in flight.
+        """
         if self._open is None or len(self._under_way) >= COMMITS_UNDER_WAY_MAX:
             return
         commit = self._open
@@ -312,7 +329,9 @@ class ReplicatedStore(Store):
         return call_back(commit.callbacks)
 
     def end(self) -> None:
-        """Take no more writes, and drop those that are not committed. The next leader may still commit some."""
+        """Stop accepting writes, and fail the uncommitted ones with OutcomeUnknown: the next leader may still commit
+        some.
+        """
         commits = self._commits()
         self._open = None
         self._leads = False

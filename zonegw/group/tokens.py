@@ -1,4 +1,4 @@
-"""Keystone's tokens that any gateway of the group has seen: while Keystone is away, all gateways accept them.
+"""Shares validated Keystone tokens within the group, so that all gateways accept them while Keystone is unreachable.
 
 They are rows of the zone's database, so a follower has the leader write them. No request waits for that.
 """
@@ -21,7 +21,7 @@ _RETRY_S = 0.5
 
 
 class TokenChange(msgspec.Struct, array_like=True):
-    """The arguments of `SeenTokens.put`; without `seen`, of `drop`."""
+    """A change of the shared token cache for the leader to store: a `SeenTokens.put`, or a `drop` if `seen` is None."""
 
     key: bytes
     seen: SeenToken | None = None
@@ -29,7 +29,10 @@ class TokenChange(msgspec.Struct, array_like=True):
 
 
 class GroupTokens:
-    """`rows` is the zone's database."""
+    """The group's shared cache of validated Keystone tokens.
+
+    It reads from the zone's database, `rows`, and buffers its changes until the leader has stored them.
+    """
 
     def __init__(self, rows: Txn) -> None:
         self._rows = rows
@@ -37,7 +40,7 @@ class GroupTokens:
         self._changed = asyncio.Event()
 
     async def ready(self) -> None:
-        """Nothing here blocks."""
+        """Return at once: unlike a single gateway's token cache, this cache never waits for a commit."""
 
     def get(self, key: bytes) -> SeenToken | None:
         found: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
@@ -56,7 +59,7 @@ class GroupTokens:
         self._changed.set()
 
     async def run(self, send: Callable[[list[TokenChange]], Awaitable[None]]) -> None:
-        """Have the leader `record` the changes; never returns."""
+        """Send the buffered token changes to the leader in batches, retrying after failures. Runs until cancelled."""
         while True:
             self._changed.clear()
             changes = list(islice(self._waiting.values(), _AT_ONCE))
@@ -74,7 +77,7 @@ class GroupTokens:
 
 
 async def record(store: Store, changes: list[TokenChange]) -> None:
-    """At the leader."""
+    """Store token changes in the zone's database, and wait until they are durable. Only the leader can call this."""
     tokens = SeenTokens(store, store.limits.tokens_max)
     for change in changes:
         if change.seen is None:

@@ -527,7 +527,7 @@ class Uplink:
             await self._client.request("GET", "zones", params={"limit": 1})
 
     async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
-        """Fetch the certificate revocations of several registry peers, unverified; None if no peer responds.
+        """Fetch the certificate revocations that any of several peers has, unverified; None if no peer responds.
 
         One peer is not enough, because a compromised peer would omit its own revocation.
         """

@@ -128,7 +128,8 @@ class Copier:
         image = self._image(uuid)
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
             return await self._make_permanent(uuid, name, request)
-        for lost in self._reader.in_this_zone(image) if request is None else ():
+        own_locations = self._reader.in_this_zone(image) if request is None else ()
+        for lost in own_locations:
             # Don't fetch data again that were only missing because their disk was not mounted.
             if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
                 raise DataUnavailable(f"its data are back in store {name}, which the registry will learn soon")
@@ -160,10 +161,11 @@ class Copier:
     async def interrupt(self, uuid: str) -> bool:
         """Cancel the image's running copies that no client waits for, and return whether there were any."""
         tasks = [copy.task for copy in self._copying.running.values() if copy.uuid == uuid and not copy.is_urgent]
-        if tasks := [task for task in tasks if task.cancel()]:
-            await asyncio.wait(tasks)
+        cancelled = [task for task in tasks if task.cancel()]
+        if cancelled:
+            await asyncio.wait(cancelled)
             await self._ingest.renew()
-        return bool(tasks)
+        return bool(cancelled)
 
     async def keep(self, image: Image, body: AsyncIterator[bytes]) -> None:
         """Verify `body` and store it as the image's copy in the default store. Raises GatewayError.
@@ -278,8 +280,9 @@ class Copier:
             await asyncio.sleep(_FEED_LOOK_S)
         else:
             raise NotFound(f"this zone knows of no data of that image in zone {zone}")
-        async with self._written(_Copy(uuid, self._own.chosen(store).name, is_urgent=True), image, write) as (at, _):
-            return at
+        copy = _Copy(uuid, self._own.chosen(store).name, is_urgent=True)
+        async with self._written(copy, image, write) as (placed, _):
+            return placed
 
     @asynccontextmanager
     async def _written(
@@ -325,7 +328,8 @@ class Copier:
             raise _NextSource(error.message) from None
         except WrongData as error:
             await journal.discard()
-            copy.skipped.add(sender := max(far, key=pull.received.__getitem__))
+            sender = max(far, key=pull.received.__getitem__)
+            copy.skipped.add(sender)
             link.distrust(copy.uuid, sender)
             raise _NextSource(error.message) if len(far) > 1 else error from None
         except NotFound:

@@ -58,7 +58,8 @@ class Doubts:
         self._owners = owners
         self._verified = verified
         # After a change of either, the registry may have been restored.
-        self._epoch = self._link_changes = 0
+        self._epoch = 0
+        self._link_changes = 0
         link.on_position(self._heard)
         link.on_link_change(self._link_changed)
 
@@ -75,7 +76,11 @@ class Doubts:
             await asyncio.sleep(_LOOK_S)
             if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
                 continue
-            if (report := self._report()) is None or (due := (report, self._epoch, self._link_changes)) == sent:
+            report = self._report()
+            if report is None:
+                continue
+            due = (report, self._epoch, self._link_changes)
+            if due == sent:
                 continue
             # A restored registry distrusts all copies of this zone, and a report without a problem would end that.
             is_first = sent is None or sent[1:] != due[1:]

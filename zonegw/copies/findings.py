@@ -105,7 +105,8 @@ class Findings:
             count = txn.row("meta", _COUNT) or 0
             for row in rows:
                 server = row.server.encode()
-                count += txn.get("meta", _ROWS + server) is None
+                if txn.get("meta", _ROWS + server) is None:
+                    count += 1
                 txn.put_row("meta", _ROWS + server, row)
                 txn.put_row("meta", _UNSENT + server, True)
             if count > SERVERS_MAX:

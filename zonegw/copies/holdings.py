@@ -37,11 +37,12 @@ class HeldImages:
         self._link_changes += 1
 
     def _base_images(self) -> list[Build]:
-        if (scan := self._prefetch.builds) is not self._scan and scan is not None:
-            found = sorted(
-                (build for build in scan.values() if build.is_base_image), key=lambda build: -build.created_at
-            )
-            self._scan, self._newest = scan, found[: public_images.IMAGES_MAX]
+        scan = self._prefetch.builds
+        if scan is not self._scan and scan is not None:
+            base_images = [build for build in scan.values() if build.is_base_image]
+            base_images.sort(key=lambda build: -build.created_at)
+            self._scan = scan
+            self._newest = base_images[: public_images.IMAGES_MAX]
         return self._newest
 
     def _lacking(self) -> list[tuple[Build, public_images.Why, str]]:

@@ -45,7 +45,7 @@ class KeptBounds:
 
     @property
     def problem(self) -> str | None:
-        self._refused = {name: one for name, one in self._refused.items() if one[0] > time.monotonic()}
+        self._refused = {name: (until, why) for name, (until, why) in self._refused.items() if until > time.monotonic()}
         named = [f"project {name} ({why})" for name, (_, why) in self._refused.items()]
         if not named:
             return None
@@ -62,7 +62,8 @@ class KeptBounds:
         """
         project = image["owner"]
         kept = kept_by(self._db.store.read(), image["owner"])
-        if (why := await self._exceeded(image, store, kept) if kept.images else None) is None:
+        why = await self._exceeded(image, store, kept) if kept.images else None
+        if why is None:
             self._refused.pop(project, None)
         else:
             self._refused[project] = time.monotonic() + _REFUSED_S, why
@@ -81,11 +82,14 @@ class KeptBounds:
         coming = min(size, taken)  # a deduplicating store may need far less than the size
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} images are kept, which is the most"
-        if taken and isinstance(into, FilesystemStore):
+        if not taken:
+            return None
+        if isinstance(into, FilesystemStore):
             room = min(into.max_bytes - into.used_bytes, into.free_bytes - self._db.config.limits.disk_reserve_bytes)
             if taken + coming >= _TIMES_THE_ROOM * (room - coming):
                 return f"{what}, and store {into.name} has {max(0, room) / 2**20:,.0f} MiB left for all"
-        if taken and taken >= (most := await self._most_bytes(image)):
+        most = await self._most_bytes(image)
+        if taken >= most:
             return f"{what} of at most {most / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
         return None
 
@@ -99,7 +103,8 @@ class KeptBounds:
         if config.deletion.kept_max_bytes or project is None:
             return config.deletion.kept_max_bytes or BYTES_MAX
         if time.monotonic() - self._asked_at > _QUOTAS_S:
-            self._of_registry, self._asked_at = {}, time.monotonic()
+            self._of_registry = {}
+            self._asked_at = time.monotonic()
         if project not in self._of_registry:
             quota = (await self._registry.project(project))["bytes_max"]
             self._of_registry[project] = quota

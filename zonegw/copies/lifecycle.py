@@ -212,17 +212,22 @@ class DataLifecycle:
         """
         here = [at for at in locations if at["zone"] == self._zone and owners.owns(txn, image, at)]
         kept = {location["key"] for location in image["locations"]}
-        for location in (lent := [at for at in here if borrowed(at["key"]) in kept]):  # exported in place
+        lent = [at for at in here if borrowed(at["key"]) in kept]  # exported to Glance in place
+        for location in lent:
             owners.forget(txn, location["key"])
         here = [location for location in here if location not in lent]
         # If the ledger doesn't know the replacement, the database was restored from an older copy. The data store may
         # be older too, and lack the new data.
         others = [at for at in image["locations"] if at["zone"] == self._zone and is_valid(at["key"])]
         is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
-        if not (is_older and replicas.is_protected(image, self._zone) and self._retain(txn, image, here)):
+        is_retained = False
+        if is_older and replicas.is_protected(image, self._zone):
+            is_retained = self._retain(txn, image, here)
+        if not is_retained:
             self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")
-        for location in () if self._cached.is_pinned(image["uuid"]) else locations:  # see `Pins.settle`
-            txn.after_commit(partial(self._cache.evict, location["key"]))
+        if not self._cached.is_pinned(image["uuid"]):  # `Pins.settle` decides about pinned data
+            for location in locations:
+                txn.after_commit(partial(self._cache.evict, location["key"]))
 
     def _retain(self, txn: Txn, image: Image, locations: list[Location]) -> bool:
         txn.after_commit(self._unseen.ask)
@@ -238,7 +243,8 @@ class DataLifecycle:
 
     def resynced(self, *, in_new_epoch: bool) -> None:
         """Schedule new checks of this zone's data after the whole catalogue was read again from the registry."""
-        self._own.misses += in_new_epoch  # a restored registry names copies that were removed since
+        if in_new_epoch:  # a restored registry names copies that were removed since
+            self._own.misses += 1
         self._unseen.ask()
         self._last_copies.resynced()
         self._other_users.resynced()

@@ -43,7 +43,9 @@ from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
 
-FILES, REMOTE = "files", "remote"  # kinds of stores
+# The kinds of stores.
+FILES = "files"
+REMOTE = "remote"
 Copy = tuple[str, Location]
 """An image's UUID and a location of its data in this zone."""
 # The first images are checked at full speed, in a second or two. Millions would occupy the event loop for minutes, so
@@ -111,7 +113,8 @@ class LostData:
             self._was_current = self._was_current or self._feed.is_current
             has_news = partial(self._has_news, self._own.rechecks, self._mounts.unmounted)
             await self.check()
-            if not (is_missing := self._lost[FILES] or self._in_doubt[FILES]):
+            is_missing = self._lost[FILES] or self._in_doubt[FILES]
+            if not is_missing:
                 backoff.reset()
             is_over = not (is_missing or self._untold[FILES] or self._silent)
             await self._pause(FILES, limits.lost_data_check_s if is_over else backoff.next_s(), has_news)
@@ -177,9 +180,13 @@ class LostData:
     def _withheld(self) -> list[Copy]:
         """Return the copies that are marked corrupt but are still in their stores."""
         read = self._images.store.read()
-        images = {key: owners.owner(read, key) for key in owners.damaged(read)}
-        found = ((key, self._images.catalogue.registered(read, uuid)) for key, uuid in images.items() if uuid)
-        return [(image["uuid"], at) for key, image in found if image for at in image["locations"] if at["key"] == key]
+        uuids_by_key = {key: owners.owner(read, key) for key in owners.damaged(read)}
+        corrupt: list[Copy] = []
+        for key, uuid in uuids_by_key.items():
+            image = self._images.catalogue.registered(read, uuid) if uuid else None
+            if image:
+                corrupt += [(image["uuid"], at) for at in image["locations"] if at["key"] == key]
+        return corrupt
 
     async def check_remote(self) -> None:
         """Compare the catalogue with the S3, Swift and Ceph stores, then report and repair missing copies."""
@@ -261,13 +268,14 @@ class LostData:
             if not (rows := self._copies(after, lambda name: name not in remote and name not in self._silent)):
                 break
             after = rows[-1][0]
-            seen = seen + self._limits.list_chunk_rows
+            seen += self._limits.list_chunk_rows
             busy_s = time.perf_counter() - began
             copies = [(uuid, at) for _, uuid, locations in rows for at in locations]
             lost += [copy for copy in copies if not own.has(copy[1]["store"])]
             for store in own.files():
                 here = [copy for copy in copies if copy[1]["store"] == store.name]
-                absent |= {store.name} if store.is_absent else set()
+                if store.is_absent:
+                    absent.add(store.name)
                 try:
                     sizes = await own.sizes(store, [location["key"] for _, location in here]) if here else []
                 except DataUnavailable:
@@ -304,7 +312,8 @@ class LostData:
                 there = await self._is_there(stores, location)
                 if there:
                     used.add(location["store"])
-                    found += [(uuid, location)] if location["status"] == "pending" else []
+                    if location["status"] == "pending":
+                        found.append((uuid, location))
                 elif there is False:
                     lost.append((uuid, location))
         empty = {location["store"] for _, location in lost} & stores.keys() - used

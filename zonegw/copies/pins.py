@@ -45,8 +45,10 @@ class Pins:
         """
         known = self._cached.get(image["uuid"])
         zones = [at["zone"] for at in image["locations"]]
-        if known is None or known.asked or self._is_orphaned(known):
-            return known is not None
+        if known is None:
+            return False
+        if known.asked or self._is_orphaned(known):
+            return True
         is_far = bool(zones) and self._zone not in zones and image["status"] == "active"
         return is_far and known.pinned is not None and not self._cache.has(image["locations"])
 
@@ -72,7 +74,8 @@ class Pins:
                     self._cache.forget(uuid, [])
                 elif (image := self._catalogue.get(read, uuid)) is not None:
                     self._settle(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
-                    due += [uuid] if self.is_due(image) else []
+                    if self.is_due(image):
+                        due.append(uuid)
                 elif known.pinned == POLICY:
                     self._cache.unpin(uuid)
         return due
@@ -117,7 +120,10 @@ class Pins:
         Returns whether the image had such data. Raises GatewayError.
         """
         known = self._cached.get(image["uuid"])
-        if not (known and known.key and self._is_orphaned(known) and (path := self._cache.path(known.key))):
+        if not (known and known.key and self._is_orphaned(known)):
+            return False
+        path = self._cache.path(known.key)
+        if not path:
             return False
         body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
         async with aclosing(body):
@@ -133,7 +139,10 @@ class Pins:
         pinned = [known for known in map(self._cached.get, superseded) if known and known.pinned == POLICY]
         pinned = [known for known in pinned if not self._is_orphaned(known)]
         lack = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes
-        for known in pinned if lack <= sum(known.size for known in pinned) else ():
+        if lack > sum(known.size for known in pinned):
+            return
+        for known in pinned:
             if lack > 0:
-                known.prefetched, lack = False, lack - known.size
+                known.prefetched = False
+                lack -= known.size
                 self._cache.unpin(known.uuid)

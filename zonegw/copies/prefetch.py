@@ -110,10 +110,13 @@ class Prefetch:
         """
         if build.lack is None:
             return None
+        if build.is_superseded:
+            return "superseded", ""
         attempt = self._attempts.get(build.uuid)
         is_final = build.lack in ("lost", "withdrawn")
-        why, error = (attempt.why, attempt.error) if attempt and not is_final else (build.lack, "")
-        return ("superseded", "") if build.is_superseded else (why, error)
+        if attempt and not is_final:
+            return attempt.why, attempt.error
+        return build.lack, ""
 
     # What to fetch.
 
@@ -152,7 +155,8 @@ class Prefetch:
         return self._link.level or level.in_force(self._store.committed())
 
     def _heard(self, _position: Position, _age_s: float) -> None:
-        if self._settings != (settings := (self._link.level, holds_public(self._config, self._store.committed()))):
+        settings = (self._link.level, holds_public(self._config, self._store.committed()))
+        if self._settings != settings:
             self._settings = settings
             self.scan()
 
@@ -215,7 +219,8 @@ class Prefetch:
             while True:
                 self._wake.clear()
                 while self._seeded:
-                    await copier.interrupt(uuid := self._seeded.pop())
+                    uuid = self._seeded.pop()
+                    await copier.interrupt(uuid)
                     self._attempts.pop(uuid, None)
                     self.scan()
                 while due := self._next():
@@ -229,7 +234,8 @@ class Prefetch:
             began = time.thread_time()
             await self._find_all()
             self._wake.set()
-            await asyncio.sleep(min(max(_PAUSE_MIN_S, (time.thread_time() - began) / _SCAN_SHARE), _RETRY_MAX_S))
+            pause_s = (time.thread_time() - began) / _SCAN_SHARE
+            await asyncio.sleep(min(max(_PAUSE_MIN_S, pause_s), _RETRY_MAX_S))
             await _wait(self._scan_due, self._limits.prefetch_scan_s)
 
     async def _find_all(self) -> None:
@@ -276,7 +282,8 @@ class Prefetch:
             for _, uuid in chunk:
                 with skipped(f"image {uuid}"):
                     image = self._catalogue.get(self._store.read(), uuid)
-                    found += [self._build(image)] if image else []
+                    if image:
+                        found.append(self._build(image))
             if len(chunk) < self._limits.list_chunk_rows:
                 break
             after = chunk[-1][0]
@@ -295,8 +302,16 @@ class Prefetch:
             is_lost = not any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"])
             needs_repair = any(at["zone"] == self._zone for at in image["locations"])
             is_coming = is_due or self._zone in replicas.of(image)
-            unwanted = "no_space" if isinstance(target, Target) else target  # evicted
-            lack = "lost" if is_lost else "failed" if needs_repair else "fetching" if is_coming else unwanted
+            if is_lost:
+                lack = "lost"
+            elif needs_repair:
+                lack = "failed"
+            elif is_coming:
+                lack = "fetching"
+            elif isinstance(target, Target):  # the data were evicted
+                lack = "no_space"
+            else:
+                lack = target
         is_superseded = image["os_hidden"] or image["status"] != "active" or former_names.is_superseded(read, uuid)
         return Build(
             uuid,
@@ -316,7 +331,8 @@ class Prefetch:
     # Fetching.
 
     def _is_superseded(self, uuid: str) -> bool:
-        return (build := (self.builds or {}).get(uuid)) is not None and build.is_superseded
+        build = (self.builds or {}).get(uuid)
+        return build is not None and build.is_superseded
 
     def _next(self) -> str | None:
         """Return the UUID of the next image to fetch, or None if none can start now.
@@ -324,12 +340,11 @@ class Prefetch:
         A superseded build starts only while nothing else runs, so that a new build finds a free slot.
         """
         now = time.monotonic()
-        for uuid, attempt in self._attempts.items() if len(self._running) < self._limits.prefetch_running_max else ():
-            if (
-                uuid not in self._running
-                and attempt.due_at <= now
-                and not (self._running and self._is_superseded(uuid))
-            ):
+        if len(self._running) >= self._limits.prefetch_running_max:
+            return None
+        for uuid, attempt in self._attempts.items():
+            is_ready = uuid not in self._running and attempt.due_at <= now
+            if is_ready and not (self._running and self._is_superseded(uuid)):
                 return uuid
         return None
 
@@ -370,7 +385,8 @@ class Prefetch:
                 raise StorageFull("it has given up its space")
             try:
                 async with self.spare.space_for(image, target.store, self._replaced.get(uuid, 0), copier):
-                    attempt.why = "fetching" if attempt.why == "no_space" or self._link.up else attempt.why
+                    if attempt.why == "no_space" or self._link.up:
+                        attempt.why = "fetching"
                     return await copier.bring(uuid, target.store, is_prefetched=True)
             except StorageFull:
                 if not self._pins.is_due(image):  # else an operator wants the image cached, so fall back to the cache
@@ -379,9 +395,11 @@ class Prefetch:
         if target and target.is_store:
             return await copier.bring(uuid, target.store)
         is_final = target is not None and self._admit_to_cache(uuid, size, target)
-        attempt.why = "fetching" if attempt.why == "no_space" or self._link.up else attempt.why
-        if isinstance(found := await self._cache.open(uuid, image["locations"], wanted=False), Fetch):
-            await found.until_verified()
+        if attempt.why == "no_space" or self._link.up:
+            attempt.why = "fetching"
+        opened = await self._cache.open(uuid, image["locations"], wanted=False)
+        if isinstance(opened, Fetch):
+            await opened.until_verified()
         if is_final and self._cache.has(image["locations"]):  # else the image lost them meanwhile
             self._cached.mark_prefetched(uuid, size)
         return None

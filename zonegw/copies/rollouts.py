@@ -69,7 +69,8 @@ class Rollouts:
         build = (self._prefetch.builds or {}).get(uuid)
         if build is None or not build.is_base_image:  # it was not scanned since its upload
             return self._predecessors.prefetches(self._store.read())
-        return (self._prefetch.lack(build) or ("fetching",))[0] in ("fetching", "unreachable", "failed")
+        lack = self._prefetch.lack(build)
+        return lack is None or lack[0] in ("fetching", "unreachable", "failed")
 
     async def _is_awaited(self, successor: Image) -> bool:
         """Return whether tenants should keep getting the previous build until the data of `successor` arrive.
@@ -110,7 +111,10 @@ class Rollouts:
         if not is_over and new == row:
             return
         with self._store.transaction() as txn:
-            (former_names.remove if is_over else former_names.put)(txn, new)
+            if is_over:
+                former_names.remove(txn, new)
+            else:
+                former_names.put(txn, new)
             is_renamed = image is not None and "deleted" not in row and image["name"] != row["name"]
             if is_over and (successor or is_overtaken) and is_renamed:
                 former_names.note_superseded(txn, row["uuid"])

@@ -102,7 +102,8 @@ class SpareCopies:
                 if (at := prefetched.location(read, uuid)) and (stores is None or at["store"] in stores):
                     trashed = self._ledger.trash.get(read, uuid)
                     image = self._catalogue.get(read, uuid) or (trashed["image"] if trashed else None)
-                    found += [_Copy(image, at, trash.stored_bytes(read, at))] if image else []
+                    if image:
+                        found.append(_Copy(image, at, trash.stored_bytes(read, at)))
         return found
 
     # Admission.
@@ -117,7 +118,7 @@ class SpareCopies:
         size = image["size"] or 0
         name = self._own.chosen(store).name
         has_files = isinstance(self._own.get(name), FilesystemStore)
-        (key, freed_at) = self._served
+        key, freed_at = self._served
         # In a store other than a file system, the upload that needed the space has failed, and its client may retry.
         may_return = not has_files and time.monotonic() < freed_at + self._limits.prefetch_scan_s
         if self._giving_way.locked() or (key and (may_return or arrivals.of_object(self._store.read(), key))):
@@ -142,7 +143,8 @@ class SpareCopies:
         """
         coming = sum(size for store, size, _ in self._coming.values() if store == name)
         held = coming + sum(copy.stored_bytes for copy in self._copies(stores=[name]))
-        if not isinstance(store := self._own.get(name), FilesystemStore):
+        store = self._own.get(name)
+        if not isinstance(store, FilesystemStore):
             return held - replaced - self._limits.data_pinned_max_bytes
         free = store.room() - coming
         return max(-free, (held - free) // 2 - replaced)
@@ -275,7 +277,8 @@ class SpareCopies:
         own = prefetched.in_zone(image, self._own.zone)
         if own == row["registered"] or (row["registered"] is None and not self._has_place(image)):
             return
-        if self._sent.get(uuid) != (state := (own, image["version"], self._catalogue.epoch(read))):
+        state = (own, image["version"], self._catalogue.epoch(read))
+        if self._sent.get(uuid) != state:
             try:
                 await self._link.set_prefetched(uuid, own)
             except RegistryRefused as error:

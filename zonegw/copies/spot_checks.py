@@ -70,7 +70,9 @@ class SpotChecks:
         """Add the image's copies in this zone to the samples that the spot checks probe."""
         is_foreign = image["home_zone"] != self._own.zone or self._own.zone in replicas.of(image)
         for at in self._active(image):
-            if (sample := (image["uuid"], at["key"])) not in (samples := self._samples[at["store"], is_foreign]):
+            sample = (image["uuid"], at["key"])
+            samples = self._samples[at["store"], is_foreign]
+            if sample not in samples:
                 samples.appendleft(sample)
 
     def _active(self, image: Image) -> list[Location]:
@@ -141,7 +143,10 @@ class SpotChecks:
             sample, location = chosen
             if why := await self._fault(location, silent):
                 failed[group] = sample, why
-            self._own.misses += (why == MISSING) != (self._failed.get(group) == (sample, MISSING))
+            is_missing = why == MISSING
+            was_missing = self._failed.get(group) == (sample, MISSING)
+            if is_missing != was_missing:
+                self._own.misses += 1
         self._failed = failed
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
@@ -172,10 +177,12 @@ class SpotChecks:
             if has_news or place < _LAST_COPIES_AT_ONCE or number not in last:
                 faults = [await self._fault(at, silent) for at in copies[number]["locations"]]
                 why = None if None in faults else next(iter(faults), MISSING)
-                has_news |= bool(last.pop(number, why)) != bool(why)
+                previous = last.pop(number, why)
+                has_news |= bool(previous) != bool(why)
                 last[number] = why
                 was_there = any(at["status"] == "active" for at in copies[number]["locations"])
-                if why == (MISSING if was_there else None):
+                has_changed = why == MISSING if was_there else why is None
+                if has_changed:
                     with self._store.transaction() as txn:
                         note_found(txn, copies[number]["image"]["uuid"], is_there=not was_there)
                         self._trash.request_review(txn)

@@ -53,7 +53,10 @@ async def take(images: Images, step: Adopt) -> Signature | None:
                 return signature
             changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))
             position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)
-    await (images.settle_again(image, position, there, request) if position else images.store.durable())
+    if position:
+        await images.settle_again(image, position, there, request)
+    else:
+        await images.store.durable()
     return None
 
 

@@ -84,7 +84,8 @@ class Backups:
             raise BadRequest(f"after must be the UUID of an image, not {after!r:.60}")
         images.require_catalogue(read)
         start = b"" if after is None else key_of(after) + b"\0"
-        keys = heapq.merge(*((key for key, _ in read.scan(one, start)) for one in ("catalogue", "overlay", "graves")))
+        tables = ("catalogue", "overlay", "graves")
+        keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in tables))
         uuids = [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]
         shared = places.shared(read)
         return {
@@ -102,14 +103,18 @@ class Backups:
             image = trashed["image"] | {"locations": trashed["locations"]}
         if not (is_made_in(image, zone) and self._images.lists(who, image)):
             return None
-        if trashed is None and not (self._images.catalogue.registered(read, uuid) or {"size": None})["size"]:
-            image = _as_claimed(image)
+        if trashed is None:
+            registered = self._images.catalogue.registered(read, uuid)
+            if not registered or not registered["size"]:
+                image = _as_claimed(image)
         intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
         intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
         outward = self._images.projects.outward
         properties = self._images.readable(who, image)["properties"]
         row = row_of(image | {"locations": intact}, properties, shared)
-        kept = None if trashed is None else "last" if trash.is_last(trashed) else "delay"
+        kept = None
+        if trashed is not None:
+            kept = "last" if trash.is_last(trashed) else "delay"
         return row | {"project": outward(row["project"]), "owner": outward(row["owner"]), "kept": kept}
 
     async def is_alive(self, who: Identity, zone: str) -> bool:

@@ -58,7 +58,8 @@ def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]
         return None
     if size % SECTOR_BYTES:
         return f"{size} bytes are not whole sectors"
-    if not (least := image["min_disk"]) or (size % GIB == 0 and size >= least * GIB):
+    least = image["min_disk"]
+    if not least or (size % GIB == 0 and size >= least * GIB):
         return None
     with suppress(ValueError):
         base = find(str(UUID(image["properties"].get("base_image_ref", ""))))
@@ -104,7 +105,8 @@ class _Head:
     async def read(self, pieces: AsyncIterator[bytes], size: int) -> None:
         while len(self.data) < size and not self.has_ended:
             piece = await anext(pieces, None)
-            self.data, self.has_ended = self.data + (piece or b""), piece is None
+            self.data += piece or b""
+            self.has_ended = piece is None
 
     async def with_rest(self, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         if self.data:

@@ -271,9 +271,9 @@ class ImageData:
 
         The list is empty unless `who` may download the image, because a clone gives the same access.
         """
-        if not (
-            self._cephs and image["status"] == "active" and self._images.policy.allows("download_image", who, image)
-        ):
+        if not self._cephs or image["status"] != "active":
+            return []
+        if not self._images.policy.allows("download_image", who, image):
             return []
         return self._references([at for at in self._sound(image) if at["store"] in self._cephs])
 

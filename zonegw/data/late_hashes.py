@@ -67,7 +67,7 @@ class LateHashes:
                 if keys.is_adopted(key):
                     self._adopted.add(key)
                 after = key
-                rows = rows + 1
+                rows += 1
                 if rows % _SEARCH_ROWS == 0:
                     await asyncio.sleep(0)
             await asyncio.sleep(_SEARCH_S)
@@ -92,8 +92,10 @@ class LateHashes:
         while True:
             await asyncio.sleep(0 if waiting else _LOOK_S)
             if waiting:
-                if not await self._attempt(key := waiting.pop(), is_backlog=waiting is self._backlog):
-                    retry_at = retry_at if failed else clock() + backoff.next_s()
+                key = waiting.pop()
+                if not await self._attempt(key, is_backlog=waiting is self._backlog):
+                    if not failed:
+                        retry_at = clock() + backoff.next_s()
                     failed.add(key)
             elif not failed:
                 backoff.reset()
@@ -127,7 +129,10 @@ class LateHashes:
         if image is None or image["status"] not in ("active", "deactivated"):
             return None
         at = next((at for at in image["locations"] if (at["zone"], at["key"]) == (self._own.zone, key)), None)
-        return None if at is None or (at["sha512"] and image["checksum"] and image["os_hash_value"]) else (image, at)
+        if at is None:
+            return None
+        has_all_hashes = at["sha512"] and image["checksum"] and image["os_hash_value"]
+        return None if has_all_hashes else (image, at)
 
     async def _measure(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
         """Read the data at `location`, and return their hashes by algorithm.
@@ -153,7 +158,8 @@ class LateHashes:
         with self._store.transaction() as txn:
             if (lacking := self._lacking(txn, key)) is None:
                 return
-            (image, location), sha512 = lacking, found["sha512"]
+            image, location = lacking
+            sha512 = found["sha512"]
             algorithm, value = hashes.strongest(image) or ("sha512", owners.measured(txn, key) or sha512)
             is_damaged = found.get(algorithm) != value
             if is_damaged != owners.is_damaged(txn, key):

@@ -64,7 +64,8 @@ class StoreNames:
         """Return the API name of the store that a client chose, or of the default store. Raises BadRequest if it is
         unknown.
         """
-        name = name and self.without_alias(name)
+        if name:
+            name = self.without_alias(name)
         if not name or name in self._own_names:
             return name or self.default
         if name == self._own.zone:
@@ -88,7 +89,8 @@ class StoreNames:
         """
         listed = names.split(",")
         for alias in self._own.aliases:
-            if (name := self.without_alias(alias)) in listed and alias not in name and self.kind(name) == "rbd":
+            name = self.without_alias(alias)
+            if name in listed and alias not in name and self.kind(name) == "rbd":
                 names += f",{alias}"
         return names
 

@@ -60,7 +60,8 @@ class Undelete:
                 raise Conflict(
                     f"the data of image {uuid} are gone, or another image has them: nothing is left to undelete"
                 )
-            if not (own := [at for at in own if not owners.is_damaged(txn, at["key"])]):
+            own = [at for at in own if not owners.is_damaged(txn, at["key"])]
+            if not own:
                 raise Conflict(
                     f"the data of image {uuid} are damaged here: undelete it in another zone, or save what is left of "
                     "a deduplicated image with `zonegw data extract`"
@@ -123,8 +124,5 @@ def _own(location: Location) -> Location:
     """Return the location as an active, permanent copy of this zone, even if another zone or prefetch stored the
     data.
     """
-    return cast(
-        "Location",
-        {name: value for name, value in location.items() if name not in ("placed_by", "prefetched")}
-        | {"status": "active"},
-    )
+    fields = {name: value for name, value in location.items() if name not in ("placed_by", "prefetched")}
+    return cast("Location", fields | {"status": "active"})

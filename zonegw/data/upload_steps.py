@@ -202,7 +202,10 @@ class UploadSteps:
         quotas = self._quotas
         limits = self._images.limits
         size = upload.size or 0
-        (quotas.check_stage if upload.is_staged else quotas.check_size)(txn, owner, size)
+        if upload.is_staged:
+            quotas.check_stage(txn, owner, size)
+        else:
+            quotas.check_size(txn, owner, size)
         if upload.is_staged and not quotas.has_staging_share(txn, owner, limits.staged_images_max):
             raise Unavailable("too many images wait for their import (limits.staged_images_max)")
         quotas.check_uploading(txn, owner)
@@ -311,8 +314,10 @@ def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
     """
     uuid = step.upload.uuid
     size = step.upload.size
-    if (earlier := attempts.get(txn, uuid)) is None and step.upload.is_repeated and size != 0:
-        attempts.note(txn, uuid, earlier := Attempt(""))
+    earlier = attempts.get(txn, uuid)
+    if earlier is None and step.upload.is_repeated and size != 0:
+        earlier = Attempt("")
+        attempts.note(txn, uuid, earlier)
     if earlier is None or earlier.key == step.ticket.key:
         attempts.note(txn, uuid, Attempt(step.ticket.key, size))
         return None

@@ -81,7 +81,9 @@ class Authenticator:
         """
         if not token:
             return None
-        client = self._static(token) or (self._keystone.known(token) if self._keystone else None)
+        client = self._static(token)
+        if not client and self._keystone:
+            client = self._keystone.known(token)
         return self._mapped(client) if client and self._projects else client
 
     async def identify(self, shown: Credentials) -> Client:
@@ -104,8 +106,9 @@ class Authenticator:
     def _static(self, token: str) -> Client | None:
         if self._tokens is None:
             return None
-        # glanceclient sends tokens percent-encoded.
-        found = self._tokens.find(token) or ("%" in token and self._tokens.find(unquote(token)))
+        found = self._tokens.find(token)
+        if not found and "%" in token:  # glanceclient sends tokens percent-encoded
+            found = self._tokens.find(unquote(token))
         return Client(found) if found else None
 
     async def _identify(self, shown: Credentials) -> Client:

@@ -67,7 +67,9 @@ class CopyOwners:
         once.
         """
         is_here = self._zone in replicas.of(image) or any(at["zone"] == self._zone for at in image["locations"])
-        for project in self._projects_of(image) if self.is_on and is_here else ():
+        if not (self.is_on and is_here):
+            return
+        for project in self._projects_of(image):
             self._noted.add(project)
             if project not in self._copies:
                 self._wake.set()
@@ -115,7 +117,11 @@ class CopyOwners:
         for table, prefix in (("meta", replicas.BACKLOG), (owners.TABLE, b"")):
             start = prefix
             end = prefix + b"\xff" * 64
-            while rows := list(islice((read := self._store.committed()).scan(table, start, end), _ROWS_AT_ONCE)):
+            while True:
+                read = self._store.committed()
+                rows = list(islice(read.scan(table, start, end), _ROWS_AT_ONCE))
+                if not rows:
+                    break
                 for key, row in rows:
                     with skipped("the owner of a copy"):
                         uuid = uuid_text(key[-16:]) if prefix else read.decode(table, key, row)["uuid"]
@@ -138,7 +144,8 @@ class CopyOwners:
                 found = await self._keystone.has_projects([self._projects.outward(owner) for owner in some])
                 answers |= {owner: (has, now) for owner, has in zip(some, found, strict=True)}
         except KeystoneAway as error:
-            self._refusal, self._retry_at = str(error), time.monotonic() + AGAIN_S
+            self._refusal = str(error)
+            self._retry_at = time.monotonic() + AGAIN_S
 
     def _unconfirmed(self) -> tuple[list[str], list[str]]:
         """Return the projects that Keystone lacks, and the projects that are neither checked nor in `[auth.projects]`.

@@ -162,7 +162,8 @@ class Keystone:
             reason = reason or shared_resolver().explain(address_of(self._config.url)[0], error)
             if self.problem != reason:
                 logger.error("Keystone at %s can't be asked about tokens: %s", self._config.url, reason)
-            self.problem, self._retry_at = reason, self._clock() + self._config.retry_s
+            self.problem = reason
+            self._retry_at = self._clock() + self._config.retry_s
             raise KeystoneAway(reason) from error
         if self.problem is not None:
             logger.warning("Keystone answers again")
@@ -211,7 +212,8 @@ class Keystone:
 
         So one client's unusual token can't make Keystone count as unavailable for all others.
         """
-        if isinstance(found := await self._about(own, own, {"nocatalog": "1"}), int):
+        found = await self._about(own, own, {"nocatalog": "1"})
+        if isinstance(found, int):
             raise ConnectionError(f"it answered {found}")
 
     async def as_system(self, *paths: str) -> list[bytes]:

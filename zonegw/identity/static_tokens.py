@@ -202,7 +202,8 @@ def _end(row: dict[str, Any], key: str) -> int:
     """
     ends_s = row.get("ends_s", _ENDS_MAX_S)
     if not isinstance(ends_s, int) or not 0 <= ends_s <= _ENDS_MAX_S:
-        hint = f"; did you mean {meant}?" if (meant := _seconds(ends_s)) else ""
+        meant = _seconds(ends_s)
+        hint = f"; did you mean {meant}?" if meant else ""
         raise ConfigError(f"{key}.ends_s must be seconds since 1970, not {ends_s!r:.60}{hint}")
     for name in sorted(row.keys() - _KEYS):
         value = row[name]
@@ -214,7 +215,8 @@ def _end(row: dict[str, Any], key: str) -> int:
         if not is_end or value in (None, "never"):
             warn(f"{unknown} and is ignored; {mistakes.advice(name, _KEYS)}")
             continue
-        ends_s = min(ends_s, meant := _seconds(value))
+        meant = _seconds(value)
+        ends_s = min(ends_s, meant)
         if meant:
             warn(f'{unknown} and is read as "ends_s": {meant}, in seconds since 1970: write that')
         else:

@@ -123,7 +123,8 @@ class UnifiedLimits:
             filters = [urlencode({"service_id": one, "resource_name": name}) for one in ours for name in NAMES]
             lists = await self._lists(*(f"{path}?{query}" for path in _LISTS for query in filters))
         limits = [limit for one in lists for limit in one.registered_limits or one.limits or ()]
-        return [limit for limit in limits if limit.service_id in ours], any(one.truncated for one in (services, *lists))
+        is_truncated = any(response.truncated for response in (services, *lists))
+        return [limit for limit in limits if limit.service_id in ours], is_truncated
 
     async def _lists(self, *paths: str) -> list[_List]:
         if self._keystone is None:

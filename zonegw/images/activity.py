@@ -39,7 +39,12 @@ class Activity:
 
     def follow(self, txn: Txn, table: str, key: bytes) -> None:
         """Update the in-memory state after another gateway changed a row of `staged`, `imports` or `uploads`."""
-        (self._arrivals if table == "uploads" else self.staged if table == "staged" else self.jobs).follow(txn, key)
+        if table == "uploads":
+            self._arrivals.follow(txn, key)
+        elif table == "staged":
+            self.staged.follow(txn, key)
+        else:
+            self.jobs.follow(txn, key)
 
     def transfer(self, uuid: str, txn: Txn | None = None) -> Transfer | None:
         """Return the upload or staging request that is in progress for the image, if any."""

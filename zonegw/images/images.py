@@ -171,7 +171,8 @@ class Images:
         A predecessor is an earlier build of a public image that stands in until the new build's data arrive. It is
         marked as such, and is found even after its deletion.
         """
-        return (self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None) or self.find_committed(who, uuid)
+        predecessor = self.predecessors.find(who, uuid.lower()) if is_uuid(uuid) else None
+        return predecessor or self.find_committed(who, uuid)
 
     def lists(self, who: Identity, image: Image) -> bool:
         """Return whether visibility and policy allow the image to appear in lists for `who`."""
@@ -306,7 +307,8 @@ class Images:
         if like is None:
             own = server_disks.without_inherited(properties, attributes["name"])
             command["properties"] = rotation.in_order(txn, own, command["created_at"])
-        if self._list_new_here if like is None else "listed_in" in like:
+        is_listed_here_only = self._list_new_here if like is None else "listed_in" in like
+        if is_listed_here_only:
             if not level.in_force(txn):
                 raise Unavailable("this zone has not reached the registry yet")
             if not self.is_wide(txn):
@@ -450,9 +452,9 @@ class Images:
 
     async def activate(self, request: Request, uuid: str, *, active: bool) -> None:
         """Reactivate or deactivate the image. Only administrators can download the data of a deactivated one."""
-        action, wanted, other = (
-            ("reactivate", "active", "deactivated") if active else ("deactivate", "deactivated", "active")
-        )
+        action = "reactivate" if active else "deactivate"
+        wanted = "active" if active else "deactivated"
+        other = "deactivated" if active else "active"
         image = self.writable(self.store.read(), request.who, uuid, action)
         if active and withdrawals.has(self.store.read(), image["uuid"]):
             raise Conflict(
@@ -516,7 +518,8 @@ class Images:
             "remove_locations": [*remove_locations],
         }
         if changes.set_members or changes.remove_members:
-            command["set_members"], command["remove_members"] = changes.set_members, changes.remove_members
+            command["set_members"] = changes.set_members
+            command["remove_members"] = changes.remove_members
         if conditional:
             command["base_version"] = image["version"]
         if undeleted is not None:
@@ -544,7 +547,8 @@ class Images:
         self._check_own_create(txn, image)
         request = Request(Identity("zonegw", "", frozenset()))
         values = {} if image["checksum"] else {"checksum": measured["md5"]}
-        values |= {} if image["os_hash_value"] else {"os_hash_algo": "sha512", "os_hash_value": measured["sha512"]}
+        if not image["os_hash_value"]:
+            values |= {"os_hash_algo": "sha512", "os_hash_value": measured["sha512"]}
         command: UpdateImage = {
             "op": "update_image",
             "actor": self._actor(request),
@@ -573,7 +577,9 @@ class Images:
             ends_server = (
                 has_servers and not is_rotated and image["status"] == "active" and recovery_points.names_server(image)
             )
-            withdrawn = not (self._registry.available() or ends_server) and self._withdraw(txn, image["uuid"])
+            withdrawn = False
+            if not self._registry.available() and not ends_server:
+                withdrawn = self._withdraw(txn, image["uuid"])
             if withdrawn:
                 self._data.withdrawn(txn, image)
                 if self.events:
@@ -606,8 +612,10 @@ class Images:
         most = self.limits.park_batch_max
         positions = self.catalogue.pending_positions(txn, uuid, 0, most + 1)
         # The registry must learn of an undeleted copy, so that it gives the copy its retention period.
-        if any((write := self.queue.get(txn, at)) and "undeleted" in write.command for at in positions):
-            return False
+        for position in positions:
+            write = self.queue.get(txn, position)
+            if write and "undeleted" in write.command:
+                return False
         if len(positions) > most or not self.queue.withdraw(txn, positions):
             return False
         self.catalogue.withdraw(txn, uuid)

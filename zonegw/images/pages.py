@@ -276,11 +276,10 @@ def _listed(
     Pass the list's `scopes` if the image was not found by walking them, so that they are checked too.
     """
     image = substitutes.read(images, txn, query, uuid)
-    if (
-        image is None
-        or not query.matches(shown := images.activity.present_committed(image))
-        or not images.lists(who, image)
-    ):
+    if image is None:
+        return None
+    shown = images.activity.present_committed(image)
+    if not query.matches(shown) or not images.lists(who, image):
         return None
     return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
 
@@ -292,7 +291,7 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
     that can still be on the page stay in memory.
     """
     limits = images.limits
-    (sort, _) = _first_key(query)
+    sort, _ = _first_key(query)
     mark = _marked(images, images.store.committed(), who, query)
     best = _Candidates(query, mark, limits)
     scanned = 0
@@ -303,7 +302,7 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
             found = await best.page(turn)
             if best.fill_a_page() or _is_long(found, scanned, limits):
                 return Page(found, found[-1]["uuid"], size=best.size)
-        scanned = scanned + 1
+        scanned += 1
         current = value
         if scanned > limits.list_scan_max * limits.list_full_scans_max:
             raise BadRequest(f"this order needs {scanned} or more images for one page: sort by another key first")

@@ -85,9 +85,9 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
     if len(pairs) > limits.list_parameters_max:
         raise BadRequest(f"{len(pairs)} query parameters; at most {limits.list_parameters_max} are allowed")
     last = dict(pairs)
-    for name, value in [pair for pair in pairs if pair[0] in REPEATED] + [
-        pair for pair in last.items() if pair[0] not in REPEATED
-    ]:
+    repeated = [pair for pair in pairs if pair[0] in REPEATED]
+    single = [pair for pair in last.items() if pair[0] not in REPEATED]
+    for name, value in repeated + single:
         if name in sorts:
             sorts[name].append(value.strip())
         elif name == "os_hidden":
@@ -154,7 +154,8 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _values(name: str, text: str) -> frozenset[str]:
     """Parse a comma-separated list of filter values, each of which may be in double quotes."""
-    if (escaped := text.replace('\\"', '""')).count('"') % 2 == 0:
+    escaped = text.replace('\\"', '""')
+    if escaped.count('"') % 2 == 0:
         text = escaped
     if text.count('"') % 2:
         raise BadRequest(f"Invalid filter value {text!r} for {name}: close the double quote")

@@ -29,11 +29,10 @@ _LOCATION_BYTES = 272
 
 def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
     """Check that an update doesn't grow the image beyond the registry's limits. Raises BodyTooLarge."""
-    items_max, metadata_max, row_max, hint = (
-        (WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES, WIDE_ROW_MAX_BYTES, "")
-        if is_wide
-        else (ITEMS_MAX, METADATA_MAX_BYTES, ROW_MAX_BYTES, f": remove some, {OR_RAISE}")
-    )
+    items_max = WIDE_ITEMS_MAX if is_wide else ITEMS_MAX
+    metadata_max = WIDE_METADATA_MAX_BYTES if is_wide else METADATA_MAX_BYTES
+    row_max = WIDE_ROW_MAX_BYTES if is_wide else ROW_MAX_BYTES
+    hint = "" if is_wide else f": remove some, {OR_RAISE}"
     for name in ("properties", "tags", "members"):
         if len(after[name]) > max(items_max, len(before[name])):
             raise BodyTooLarge(f"an image can have at most {items_max} {name}{hint}")

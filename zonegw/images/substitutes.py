@@ -22,11 +22,13 @@ def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: lis
     An earlier build is substituted only if it matches the query. A query by UUID or number hides no image.
     """
     found: dict[str, Image | None] = {}
-    for uuid, (image, replaces, is_listed) in (
-        images.predecessors.stand_ins(who).items() if listing.PUBLIC in scopes else ()
-    ):
+    if listing.PUBLIC not in scopes:
+        return found
+    for uuid, (image, replaces, is_listed) in images.predecessors.stand_ins(who).items():
         if is_listed and query.matches(image) and images.lists(who, image):
-            found |= dict.fromkeys(replaces if query.uuids is None and query.number is None else ()) | {uuid: image}
+            if query.uuids is None and query.number is None:
+                found |= dict.fromkeys(replaces)
+            found[uuid] = image
     return found
 
 

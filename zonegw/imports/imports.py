@@ -187,10 +187,10 @@ class Imports:
         images = self._images
         read = self._images.store.read()
         action = action_of(wanted.method)
-        if self._is_for_clones(wanted) and images.policy.allows(
-            FOR_CLONES, request.who, images.find(read, request.who, uuid)
-        ):
-            action = FOR_CLONES
+        if self._is_for_clones(wanted):
+            image = images.find(read, request.who, uuid)
+            if images.policy.allows(FOR_CLONES, request.who, image):
+                action = FOR_CLONES
         image = images.writable(read, request.who, uuid, action)
         return [] if self._joins(image, wanted) else self._allowed(request, image, wanted)
 
@@ -230,7 +230,9 @@ class Imports:
         method = wanted.method
         status = image["status"]
         downloads = wanted.uri is not None and (method != LOCATION or is_web(wanted.uri))
-        needed = method if method != LOCATION else WEB_DOWNLOAD if downloads else None
+        needed: str | None = method
+        if method == LOCATION:
+            needed = WEB_DOWNLOAD if downloads else None
         if needed is not None and needed not in self.methods:
             raise BadRequest(f"Unknown import method name '{needed}'; there are: {', '.join(self.methods)}")
         if wanted.uri is not None and downloads:

@@ -298,7 +298,8 @@ class JobSteps:
 
     def _pause(self, txn: Txn, job: Job, step: ImportPauses) -> Fields:
         self._abandon(txn, job)
-        return {"starts": job.starts - step.has_begun, "holder": ""}
+        starts = job.starts - 1 if step.has_begun else job.starts
+        return {"starts": starts, "holder": ""}
 
     def _abandon(self, txn: Txn, job: Job) -> None:
         for key in self._arrivals.of_image(txn, job.uuid):

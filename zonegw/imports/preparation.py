@@ -95,7 +95,10 @@ class Preparation:
         Clients declare `raw` by default. A qcow2 file with that label would skip its conversion, and never boot.
         """
         rules = self._shop.inspection
-        if not rules.allow_mismatch and (found := (await self._inspect(rules, ("raw", "bare"))).found & {*DRIVERS}):
+        if rules.allow_mismatch:
+            return
+        inspection = await self._inspect(rules, ("raw", "bare"))
+        if found := inspection.found & {*DRIVERS}:
             raise BadRequest(f"The data are {min(found)}, but disk_format is raw: set it to that, and import again")
 
     async def _first_sector(self) -> bytes:
@@ -128,7 +131,8 @@ class Preparation:
             raise DataUnavailable("the staged data were damaged on the gateway's disk: import them again")
 
     def _go_on_with(self, path: str) -> None:
-        self._path, self._data = path, self._space.data(path)
+        self._data = self._space.data(path)
+        self._path = path
         self._space.free(but=path)
 
     async def _unpack(self, disk: str) -> None:
@@ -162,8 +166,10 @@ class Preparation:
         if wanted == "raw" and found["virtual-size"] > self._space.largest.size:
             raise BodyTooLarge(self._space.largest.refusal)
         await self._qemu("check", disk, source)  # `convert` reads zeros where a file is truncated
-        if disk != "raw" and (ended := await self._space.run("whole", DRIVERS[disk], source)).status:
-            raise self._refusal(f"can't be converted from {disk}", ended, "qemu-img map")
+        if disk != "raw":
+            ended = await self._space.run("whole", DRIVERS[disk], source)
+            if ended.status:
+                raise self._refusal(f"can't be converted from {disk}", ended, "qemu-img map")
         await self._qemu("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
         self._go_on_with(target)
 

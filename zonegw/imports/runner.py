@@ -75,9 +75,8 @@ class Runner:
         while True:
             self.jobs.changed.clear()
             for job in self.jobs.committed():
-                if job.holder == transfers.name and not (
-                    job.done or job.id in transfers.imports or transfers.is_stopping
-                ):
+                is_ours = job.holder == transfers.name and not job.done
+                if is_ours and job.id not in transfers.imports and not transfers.is_stopping:
                     transfers.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.limits.retry_delay_max_s):
@@ -150,7 +149,8 @@ class Import:
         except LeaseLost:
             raise
         except GatewayError as error:
-            message, reason = error.message, str(error)
+            message = error.message
+            reason = str(error)
         except Exception as error:
             logger.exception("import %s of image %s failed", self.job.id, self.job.uuid)
             message = "the gateway failed to import; its log has the reason"
@@ -307,7 +307,13 @@ class Import:
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
-            size = self._changed.size if self._changed else staged["size"] if staged else image["size"]
+            size: int | None
+            if self._changed:
+                size = self._changed.size
+            elif staged:
+                size = staged["size"]
+            else:
+                size = image["size"]
             self._meter.begin(f"writing to store {store}", size)
             placed = await copier.order(grant.target, arrival.ticket.key, self.job.uuid) if may_order else None
             if placed is None:

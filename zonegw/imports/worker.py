@@ -54,12 +54,19 @@ def _streams(new: Callable[[], Any], file: BinaryIO, *, is_bounded: bool = True)
     """
     stream = None
     while data := file.read(_BLOCK_BYTES if is_bounded else _ZSTD_INPUT_BYTES):
-        while data := data if stream else data.lstrip(b"\0"):
-            stream = stream or new()
+        while data:
+            if not stream:
+                data = data.lstrip(b"\0")  # padding between streams
+                if not data:
+                    break
+                stream = new()
             yield stream.decompress(data, _BLOCK_BYTES) if is_bounded else stream.decompress(data)
             while is_bounded and not (stream.eof or stream.needs_input):
                 yield stream.decompress(b"", _BLOCK_BYTES)
-            data, stream = (stream.unused_data, None) if stream.eof else (b"", stream)
+            if not stream.eof:
+                break
+            data = stream.unused_data
+            stream = None
     if stream:
         raise EOFError("the file is incomplete")
 
@@ -90,15 +97,19 @@ def unpack(kind: str, source: str, target: str, size_max: int) -> None:
         packed_size = packed.seek(0, os.SEEK_END)
         packed.seek(0)
         for piece in filter(None, UNPACKERS[kind](packed)):
-            if (size := size + len(piece)) > size_max:
+            size += len(piece)
+            if size > size_max:
                 raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
             for start in range(0, len(piece), _BLOCK_BYTES):
-                if zeros.startswith(block := piece[start : start + _BLOCK_BYTES]):
+                block = piece[start : start + _BLOCK_BYTES]
+                if zeros.startswith(block):
                     plain.seek(len(block), os.SEEK_CUR)
                 else:
                     plain.write(block)
-            if (percent := 100 * packed.tell() // packed_size) != shown:
-                print(f"({(shown := percent)}.00/100%)", flush=True)
+            percent = 100 * packed.tell() // packed_size
+            if percent != shown:
+                shown = percent
+                print(f"({percent}.00/100%)", flush=True)
         plain.truncate()
     if not size:
         raise ValueError("the file in them is empty")
@@ -119,7 +130,8 @@ def check_whole(driver: str, source: str) -> None:
                 end = max(end, extent["offset"] + extent["length"])
     if child.returncode:
         sys.exit(child.returncode)
-    if end > (size := os.path.getsize(source)):
+    size = os.path.getsize(source)
+    if end > size:
         raise EOFError(f"the file is incomplete: it has {size} of at least {end} bytes")
 
 

@@ -78,11 +78,13 @@ class Workspace:
     def new(self) -> str:
         self._shop.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = tempfile.TemporaryFile(dir=self._shop.directory, buffering=0)  # noqa: SIM115
-        self._files[path := f"/dev/fd/{file.fileno()}"] = file
+        path = f"/dev/fd/{file.fileno()}"
+        self._files[path] = file
         return path
 
     async def copy_of(self, pieces: AsyncIterator[bytes]) -> str:
-        file = self._files[path := self.new()]
+        path = self.new()
+        file = self._files[path]
         async for piece in pieces:
             self._check_room()
             # With a descriptor of its own, since the thread may outlive the file.
@@ -168,7 +170,8 @@ class Workspace:
                 complaint = errors.decode(errors="replace").strip().rpartition("\n")[2]
                 return Ended(status, output, complaint or "the program ended without a message")
             self._check_room()
-            self.meter.reach(max(map(int, re.findall(rb"\((\d{1,3})\.\d+/100%\)", output[-64:])), default=0))
+            percentages = re.findall(rb"\((\d{1,3})\.\d+/100%\)", output[-64:])
+            self.meter.reach(max(map(int, percentages), default=0))
             await asyncio.sleep(_LOOK_S)
 
 

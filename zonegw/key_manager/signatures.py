@@ -112,7 +112,8 @@ def _cursive_verifier(check: SignatureCheck) -> Any:
     from cursive.exception import SignatureVerificationError
 
     signature = check["signature"]
-    if not signature["value"].isascii() or not (decoded := signature_utils.get_signature(signature["value"])):
+    decoded = signature_utils.get_signature(signature["value"]) if signature["value"].isascii() else None
+    if not decoded:
         raise SignatureVerificationError(reason="img_signature must be a signature in base64")
     hash_method = signature_utils.get_hash_method(signature["hash_method"])
     key_type = signature_utils.SignatureKeyType.lookup(signature["key_type"])

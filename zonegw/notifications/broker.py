@@ -76,7 +76,10 @@ def _with_options(rules: NotificationRules) -> NotificationRules:
     query = dict(parse_qsl(_url(rules).partition("?")[2]))
     found: dict[str, Any] = {}
     for option, key in OSLO_OPTIONS.items():
-        if option not in query or (default := getattr(rules, key)):
+        if option not in query:
+            continue
+        default = getattr(rules, key)
+        if default:
             continue
         about = f"notifications.transport_url_file: {option} in the URL"
         if default is not None:

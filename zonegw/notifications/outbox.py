@@ -74,9 +74,12 @@ class Outbox:
         """
         sums = totals(txn)
         row = msgspec.msgpack.encode(event)
-        if sums.size + len(row) > self._max_bytes // (1 if event.type in _ESSENTIAL else 2):
+        max_bytes = self._max_bytes if event.type in _ESSENTIAL else self._max_bytes // 2
+        if sums.size + len(row) > max_bytes:
             return self.count_dropped(txn, 1, "the outbox is full")
-        sums.added, sums.waiting, sums.size = sums.added + 1, sums.waiting + 1, sums.size + len(row)
+        sums.added += 1
+        sums.waiting += 1
+        sums.size += len(row)
         txn.put("meta", _FIRST + u64(self._queue.highest_position(txn)) + u64(sums.added), row)
         txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
         return txn.after_commit(self.filled.set)
@@ -85,7 +88,8 @@ class Outbox:
         sums = totals(txn)
         if not self.has_dropped_lately(sums):
             logger.error("notifications are being dropped: %s", reason)
-        sums.dropped, sums.dropped_us = sums.dropped + count, self.now_us()
+        sums.dropped += count
+        sums.dropped_us = self.now_us()
         txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
 
     def has_dropped_lately(self, sums: Totals) -> bool:
@@ -96,7 +100,8 @@ class Outbox:
         for key in keys:
             if (row := txn.get("meta", key)) is not None:
                 txn.delete("meta", key)
-                sums.waiting, sums.size = sums.waiting - 1, sums.size - len(row)
+                sums.waiting -= 1
+                sums.size -= len(row)
         txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
 
     def retract(self, txn: Txn, position: int) -> bool:

@@ -83,7 +83,11 @@ def import_state(job: Job | None, reached: Iterable[str] = ()) -> Payload:
 
     As in Glance, the stores that the data have just `reached` still count as remaining.
     """
-    stores, failed = ([], []) if job is None or job.done else (sorted({*reached, *job.stores}), job.failed)
+    stores: list[str] = []
+    failed: list[str] = []
+    if job is not None and not job.done:
+        stores = sorted({*reached, *job.stores})
+        failed = job.failed
     return {"os_glance_importing_to_stores": stores, "os_glance_failed_import": failed}
 
 
@@ -132,7 +136,7 @@ def of_task(job: Job, keep_us: int) -> Described:
         "result": None,
         "owner": job.project,
         "message": None,
-        "expires_at": _time(job.updated_us + keep_us * job.done),
+        "expires_at": _time(job.updated_us + keep_us if job.done else job.updated_us),
         **_times({"created_at": job.created_us, "updated_at": job.updated_us}),
     }
     yield _OF_TASK_STATUS.get(job.status, f"task.{job.status}"), payload

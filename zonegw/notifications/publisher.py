@@ -52,7 +52,8 @@ class Publisher:
     async def _send_batch(self, link: broker.Broker) -> None:
         self._outbox.filled.clear()
         batch = dict(islice(self._outbox.due(self._store.committed()), BATCH_MAX))
-        await link.send(events := [event for event in batch.values() if event])
+        events = [event for event in batch.values() if event]
+        await link.send(events)
         self._note(None)
         self._backoff.reset()
         if batch:
@@ -83,7 +84,8 @@ class Publisher:
         """Return the status fields about notifications: how many wait, how many were dropped, and the age of the
         oldest.
         """
-        sums = totals(read := self._store.committed())
+        read = self._store.committed()
+        sums = totals(read)
         return {
             "notifications_waiting": sums.waiting,
             "notifications_dropped": sums.dropped,

@@ -95,7 +95,8 @@ class Reports:
             while self._waiting:
                 sizes = accumulate(len(msgspec.msgpack.encode(event)) for event in self._waiting[:_BATCH_MAX])
                 count = max(1, sum(size <= _BATCH_MAX_BYTES for size in sizes))
-                await ask(step := Report(self._waiting[:count], self._dropped))
+                step = Report(self._waiting[:count], self._dropped)
+                await ask(step)
                 del self._waiting[:count]
                 self._dropped -= step.dropped
             self._added.clear()

@@ -122,7 +122,8 @@ def differences(in_glance: Document, here: Document) -> list[str]:
     Sizes and hashes that Glance lacks are ignored, because this zone measures them itself.
     """
     lacking = {name for name in OF_DATA if not in_glance.get(name)}
-    lacking |= {"os_hash_algo"} if "os_hash_value" in lacking else set()
+    if "os_hash_value" in lacking:
+        lacking.add("os_hash_algo")
     return [
         f"{name} is {in_glance.get(name)!r:.{_SHOWN_CHARS_MAX}} in Glance, {here.get(name)!r:.{_SHOWN_CHARS_MAX}} here"
         for name in sorted({*in_glance, *here} - lacking)

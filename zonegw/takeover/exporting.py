@@ -48,7 +48,8 @@ class Export:
         self._dry_run = dry_run
         self._imports: dict[str, Document] = {}
         self._unnoted: set[str] = set()
-        self._overwrites = self._is_for_new_glance = False
+        self._overwrites = False
+        self._is_for_new_glance = False
 
     def run(self, only: Collection[str], *, everything: bool, delete: bool) -> None:
         self._overwrites = everything or bool(only)
@@ -68,8 +69,9 @@ class Export:
         for uuid in deleted:
             with self._report.about(uuid):
                 self._deleted(uuid, users, delete)
-        for page in () if only else self._glance.pages():
-            self._leftovers([image["id"] for image in page if not self._state(image["id"])])
+        if not only:
+            for page in self._glance.pages():
+                self._leftovers([image["id"] for image in page if not self._state(image["id"])])
         self._gateway.ask("settle")
 
     def _leftovers(self, uuids: list[str]) -> None:
@@ -131,17 +133,22 @@ class Export:
         with report.about(uuid):
             there = self._glance.image(image["id"])
             different = self._differences(there, here) if there else ["Glance lacks it"]
-            lost = [f"Glance's changes are overwritten: {'; '.join(different)}"]
-            lost = lost if there and different and self._has_changed(there) else []
+            lost = []
+            if there and different and self._has_changed(there):
+                lost.append(f"Glance's changes are overwritten: {'; '.join(different)}")
             if there and _has_other_data(there, here):
                 advice = "give one of the images a new UUID, or use --waive"
                 report.failed(uuid, "failed", f"Glance has other data under this UUID, and was left as it is: {advice}")
             elif different and not self._overwrites and self._is_changed_there_only(there, here):
                 self._leave(uuid, different, is_merged=bool(there) and not here["is_home"])
-            elif left := [] if self._dry_run else self._bring(there, here, is_different=bool(different)):
-                report.failed(uuid, "different", f"{'; '.join(left)}: fix that and export again, or use --waive")
             else:
-                report.done(uuid, "created" if there is None else "updated" if different else "unchanged", *lost)
+                left = [] if self._dry_run else self._bring(there, here, is_different=bool(different))
+                if left:
+                    report.failed(uuid, "different", f"{'; '.join(left)}: fix that and export again, or use --waive")
+                elif there is None:
+                    report.done(uuid, "created")
+                else:
+                    report.done(uuid, "updated" if different else "unchanged", *lost)
 
     def _is_changed_there_only(self, there: Document | None, here: Document) -> bool:
         if self._state(here["image"]["id"]) != "imported":
@@ -248,7 +255,8 @@ class Export:
     def _share(self, image: Document, members: list[Document]) -> None:
         glance = self._glance
         path = f"images/{image['id']}/members"
-        had, wanted = ({one["member_id"]: one["status"] for one in of} for of in (glance.members(image), members))
+        had = {member["member_id"]: member["status"] for member in glance.members(image)}
+        wanted = {member["member_id"]: member["status"] for member in members}
         for project in had.keys() - wanted.keys():
             glance.send("DELETE", f"{path}/{quote(project, safe='')}")
         for project, status in wanted.items():
@@ -346,7 +354,9 @@ class _Body:
 def _has_other_data(there: Document, here: Document) -> bool:
     there = without_wrong_hashes(there, here)
     image = here["image"]
-    names = ["size", "checksum", *(["os_hash_value"] if there.get("os_hash_algo") == image["os_hash_algo"] else [])]
+    names = ["size", "checksum"]
+    if there.get("os_hash_algo") == image["os_hash_algo"]:
+        names.append("os_hash_value")
     return any(there.get(name) and image[name] and there[name] != image[name] for name in names)
 
 
@@ -362,7 +372,8 @@ def _changes(there: Document, image: Document) -> list[Document]:
     def change(op: str, name: str) -> Document:
         return {"op": op, "path": "/" + name.replace("~", "~0").replace("/", "~1")}
 
-    return [change("remove", name) for name in had if name not in wanted] + [
+    removals = [change("remove", name) for name in had if name not in wanted]
+    return removals + [
         change("replace" if name in had else "add", name) | {"value": value}
         for name, value in wanted.items()
         if name not in had or had[name] != value

@@ -143,7 +143,8 @@ class Glance:
 
         `options` are passed to keystoneauth's `Session.request`.
         """
-        options |= _REPEATED if method == "GET" else {}
+        if method == "GET":
+            options |= _REPEATED
         try:
             answer = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
         except ClientException as error:
@@ -182,7 +183,11 @@ class Glance:
     def _pages(self, path: str, key: str, query: dict[str, str]) -> Iterator[list[Document]]:
         """Yield the pages of the list at `path`. The next page is fetched while the caller works on the current one."""
         coming = self._threads.submit(self.get, path, limit=PAGE_IMAGES, **query)
-        while items := (page := coming.result())[path.rpartition("/")[2]]:
+        while True:
+            page = coming.result()
+            items = page[path.rpartition("/")[2]]
+            if not items:
+                return
             if not page.get("next"):
                 yield items
                 return
@@ -221,9 +226,9 @@ class Glance:
 
     def locations(self, image: Document) -> list[Document] | None:
         """Return the image's locations, or None if Glance doesn't show them. Their URLs can contain passwords."""
-        found: list[Document] | None = image.get("locations") or self.get(
-            f"images/{image['id']}/locations", 403, 404, 405
-        )
+        found: list[Document] | None = image.get("locations")
+        if not found:
+            found = self.get(f"images/{image['id']}/locations", 403, 404, 405)
         return [{"url": image["direct_url"]}] if found is None and "direct_url" in image else found
 
     def data(self, uuid: str) -> Generator[bytes] | None:

@@ -69,7 +69,7 @@ class Import:
         unplaced = self._put([self._offer(*found) for found in page if not self._stays_deleted(found[0]["id"])])
         for with_more in (self._with_urls, self._with_head):
             offers = self._glance.each(with_more, [offer for offer, _ in unplaced if offer["urls"] is None])
-            unplaced = [one for one in unplaced if one[0]["urls"] is not None]
+            unplaced = [(offer, result) for offer, result in unplaced if offer["urls"] is not None]
             unplaced += self._put([offer for offer in offers if offer])
         self._glance.each(lambda pair: self._copy(*pair), unplaced)
 
@@ -113,7 +113,8 @@ class Import:
         return None
 
     def _with_head(self, offer: Document) -> Document | None:
-        with self._survey.about(uuid := offer["record"]["uuid"]):
+        uuid = offer["record"]["uuid"]
+        with self._survey.about(uuid):
             if (head := self._glance.head(uuid)) is None:
                 return offer | {"urls": []}
             return offer | {"head": (len(head), hashlib.sha256(head).hexdigest())}

@@ -47,7 +47,8 @@ class Report:
 
     def add(self, uuid: str, result: dict[str, Any]) -> None:
         """Record the gateway's result for an image. The outcome `refused` counts as a problem."""
-        (self.failed if result["outcome"] == "refused" else self.done)(uuid, result["outcome"], *result["notes"])
+        record = self.failed if result["outcome"] == "refused" else self.done
+        record(uuid, result["outcome"], *result["notes"])
 
     def add_bytes(self, kind: str, size: int) -> None:
         self._count(self.bytes, kind, size)

@@ -64,9 +64,10 @@ class Survey:
             )
         check_protections(self._glance, self._gateway, self._report)
         seen = self.seen
-        for page in () if self._only else self._glance.pages():
-            yield self._with_members([image for image in page if image["id"].lower() not in seen])
-            seen.update(image["id"].lower() for image in page)
+        if not self._only:
+            for page in self._glance.pages():
+                yield self._with_members([image for image in page if image["id"].lower() not in seen])
+                seen.update(image["id"].lower() for image in page)
         # A list can miss an image, so only a request for its ID proves that it is gone.
         for uuids in batches(uuid for uuid in self._only or self._earlier if uuid.lower() not in seen):
             yield self._with_members([image for image in self._glance.each(self._by_id, uuids) if image])

@@ -77,10 +77,12 @@ class Verification:
         uuid = found[0]["id"]
         report = self._report
         state = self._survey.states.get(uuid.lower())
-        if state == "deleted" and (mark := self._deleted.get(uuid.lower())) != mark_of(record_of(*found)):
+        mark = self._deleted.get(uuid.lower())
+        if state == "deleted" and mark != mark_of(record_of(*found)):
             report.failed(uuid, "different", findings.deleted_and_changed(is_sure=mark is not None))
         elif state == "deleted" or (here["is_deleted"] and self._is_finished(found[0], here)):
-            report.done(uuid, "deleted_here", *([] if state else ["an image with its UUID was deleted here"]))
+            notes = [] if state else ["an image with its UUID was deleted here"]
+            report.done(uuid, "deleted_here", *notes)
         elif here["is_deleted"]:
             advice = "upload Glance's under a new UUID, or give it up with --waive"
             report.failed(uuid, "missing", f"an image with its UUID was deleted here: {advice}")
@@ -146,7 +148,8 @@ class Verification:
         problems = []
         if (data := self._glance.data(uuid)) is not None:
             theirs = _hashes(self._report.counting("compared", data), ["sha512"])
-            problems += [] if theirs["sha512"] == ours["sha512"] else [_OTHER_DATA]
+            if theirs["sha512"] != ours["sha512"]:
+                problems.append(_OTHER_DATA)
         if not wanted.items() <= ours.items():
             problems += self._gateway.each("refute", [(uuid, ours["sha512"])])
         return problems

@@ -25,9 +25,8 @@ class Witness:
         after.
         """
         found = self._gateway.ask("unclaimed")
-        lent = {
-            name for one in (self._gateway.listed("catalogue") if found else ()) for name in one["named_after_others"]
-        }
+        images = self._gateway.listed("catalogue") if found else ()
+        lent = {name for image in images for name in image["named_after_others"]}
         found = [one for one in found if one["uuid"].lower() not in lent]
         return list(zip(found, self._gateway.each("show", [one["uuid"] for one in found]), strict=True))
 

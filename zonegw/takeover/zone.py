@@ -104,7 +104,8 @@ class Result:
         if "error" in answer:
             names = ", ".join(answer["error"].get("attributes", ()))
             reason = answer["error"]["message"] + (f" ({names})" if names else "")
-            self.outcome, self.notes = "refused", [f"{reason}; {_REMEDIES.get(answer['error']['code'], _MEND)}"]
+            self.notes = [f"{reason}; {_REMEDIES.get(answer['error']['code'], _MEND)}"]
+            self.outcome = "refused"
             return self
         self.outcome = answer["ok"]["outcome"]
         if names := ", ".join(name for name in answer["ok"]["differs"] if name not in (*TIMES, *OF_DATA)):
@@ -197,7 +198,8 @@ class Zone:
         if "ok" in answer and answer["ok"]["outcome"] == "withdrawn":
             result.take(*await registry.put([item]))
         else:
-            result.outcome, result.notes = "refused", [f"it has other data or hashes here: {findings.CHOOSE}"]
+            result.outcome = "refused"
+            result.notes = [f"it has other data or hashes here: {findings.CHOOSE}"]
 
     def _needs_data(self, item: Document, answer: Answer) -> bool:
         if "error" in answer or "replace" in item:
@@ -227,7 +229,10 @@ class Zone:
                 record["size"] = found[0]["size"]
             damaged = [at for at in found if owners.is_damaged(self._store.read(), at["key"])]
             result.problems += [findings.wrong_hash(at["store"]) for at in damaged if not offer.accept_data]
-        return {"image": record, "mark": mark_of(given)} | ({"replace": True} if offer.replace else {}), result
+        item: Document = {"image": record, "mark": mark_of(given)}
+        if offer.replace:
+            item["replace"] = True
+        return item, result
 
     async def _locations(self, files: Files, offer: Offer, record: Document, result: Result) -> list[Document]:
         uuid = record["uuid"]
@@ -237,8 +242,7 @@ class Zone:
         elif offer.hidden:
             named = await self._by_name(files, list(filter(self._own.is_shared, self._own.offered)), uuid, size)
             places = [place for place in named if await self._is_shown(offer, place)]
-            reasons = [_HIDDEN]
-            reasons = [] if places else reasons
+            reasons = [] if places else [_HIDDEN]
         else:
             places = await self._by_name(files, offer.stores, uuid, size)
             reasons = []
@@ -251,14 +255,18 @@ class Zone:
             return [self._borrowed(uuid, place) for place in places]
         urls = [url for url, _ in offer.urls or ()]
         is_last_offer = offer.urls or offer.head
-        if (earlier := self._earlier_copies(record)) or offer.urls == []:
-            result.problems += [] if earlier or findings.is_empty(offer.record) else [findings.NO_DATA]
+        earlier = self._earlier_copies(record)
+        if earlier:
+            return earlier
+        if offer.urls == []:
+            if not findings.is_empty(offer.record):
+                result.problems.append(findings.NO_DATA)
         elif is_last_offer and (zone := await zone_with(self._own, uuid, size, urls)):
             result.notes.append(f"its data are in a store of zone {zone}, whose import adds them")
         else:
             result.outcome = "unplaced"
             result.notes = reasons
-        return earlier
+        return []
 
     async def _by_name(self, files: Files, stores: list[str], uuid: str, size: int | None) -> list[InPlace]:
         places = []
@@ -277,7 +285,8 @@ class Zone:
         """
         if offer.head is None:
             return not offer.replace and self._adopted_as(offer.record["uuid"], place) is not None
-        (length, wanted), found = offer.head, hashlib.sha256()
+        length, wanted = offer.head
+        found = hashlib.sha256()
         try:
             async for piece in self._own.get(place.store).read(place.name, 0, min(length, place.size)):
                 found.update(piece)
@@ -300,7 +309,9 @@ class Zone:
             place = await locate(self._own, url, store)
             if isinstance(place, MustCopy):
                 reasons.append(place.reason)
-            elif (size := size or place.size) != place.size:
+                continue
+            size = size or place.size
+            if size != place.size:
                 reasons.append(f"the object in store {place.store} has {place.size} bytes, not {size}")
             elif place not in places:
                 places.append(place)
@@ -354,7 +365,9 @@ class Zone:
                 await self._store.durable()
         except RegistryRefused as refused:
             return Result("refused", [refused.message])
-        return Result("unchanged" if had == definition else "replaced" if before else "created")
+        if had == definition:
+            return Result("unchanged")
+        return Result("replaced" if before else "created")
 
     # Export.
 
@@ -386,13 +399,15 @@ class Zone:
         dead = []
         items: list[tuple[dict[str, Any], Result]] = []
         for one in endings:
-            results.append(result := Result("finished"))
+            result = Result("finished")
+            results.append(result)
             if one.state == "deleted" and one.locations and self._catalogue.data_keys(self._store.read(), one.uuid):
                 result.outcome = "in_trash"
                 result.problems = [_IN_TRASH]
                 continue
             passing = _passing(one, result)
-            dead += passing if one.state == "deleted" else []
+            if one.state == "deleted":
+                dead += passing
             renamed: dict[str, Any] = {at["key"]: keys.owned(at["key"]) for at in passing}
             items.append(({"uuid": one.uuid, "keys": renamed}, result))
         if not dry_run:

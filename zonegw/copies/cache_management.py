@@ -28,7 +28,9 @@ class CacheManagement:
             raise NotFound(f"no image has the UUID {uuid}")
         if not image["locations"]:
             raise Conflict(f"image {uuid} has no data yet")
-        if any(at["zone"] == self._images.zone and "prefetched" not in at for at in image["locations"]):
+        if any(
+            location["zone"] == self._images.zone and "prefetched" not in location for location in image["locations"]
+        ):
             raise Conflict(f"image {uuid} has a copy in a store of this zone, so it needs no cache")
         if image["size"] is None:
             raise Conflict(f"the registry has no size for image {uuid}, so its data can't be fetched")

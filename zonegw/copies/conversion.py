@@ -89,19 +89,19 @@ class Conversion:
                 progress.is_running = False
 
     async def _convert_all(self, progress: Progress) -> None:
-        async for _, location in self._in_other_form(progress):
+        async for _, location in self._unconverted(progress):
             progress.total_bytes += location["size"] or 0
-        async with aclosing(self._in_other_form(progress)) as found:
+        async with aclosing(self._unconverted(progress)) as found:
             async for image, location in found:
                 try:
                     await self._rewrite(image, location, progress)
                 except GatewayError as error:
-                    if self._having(image["uuid"], location) is not None:
+                    if self._image_with_location(image["uuid"], location) is not None:
                         progress.failed[image["uuid"]] = str(error)
                     if len(progress.failed) >= _FAILURES_MAX:
                         return
 
-    async def _in_other_form(self, progress: Progress) -> AsyncGenerator[tuple[Image, Location]]:
+    async def _unconverted(self, progress: Progress) -> AsyncGenerator[tuple[Image, Location]]:
         """Yield (image, location) for the store's copies that are still to be converted.
 
         The oldest image comes first, so that each backup is deduplicated against the previous one. Data that are
@@ -113,15 +113,22 @@ class Conversion:
         while page := list(islice(listing.walk(read(), listing.EVERY, "created_at", reverse=False, after=after), rows)):
             after = page[-1][0]
             for image in filter(None, (self._images.catalogue.get(read(), uuid) for _, uuid in page)):
-                for at in self._reader.in_this_zone(image):
-                    is_ours = at["store"] == progress.store and not keys.is_borrowed(at["key"]) and at["sha512"]
-                    if is_ours and manifests.is_written(read(), at["store"], at["key"]) != progress.deduplicate:
-                        yield image, at
+                for location in self._reader.in_this_zone(image):
+                    is_ours = (
+                        location["store"] == progress.store
+                        and not keys.is_borrowed(location["key"])
+                        and location["sha512"]
+                    )
+                    if (
+                        is_ours
+                        and manifests.is_written(read(), location["store"], location["key"]) != progress.deduplicate
+                    ):
+                        yield image, location
             await self._store.pause()
 
-    def _having(self, uuid: str, location: Location) -> Image | None:
+    def _image_with_location(self, uuid: str, location: Location) -> Image | None:
         image = self._images.catalogue.get(self._store.read(), uuid)
-        return image if image and any(at["key"] == location["key"] for at in image["locations"]) else None
+        return image if image and any(other["key"] == location["key"] for other in image["locations"]) else None
 
     async def _rewrite(self, image: Image, old: Location, progress: Progress) -> None:
         images = self._images
@@ -139,15 +146,21 @@ class Conversion:
             new = await arrival.write(self._counted(data, progress), "conversion", data.size)
             if new["sha512"] != old["sha512"]:
                 raise DataUnavailable("its data in this store are damaged")
-            if (now := self._having(uuid, old)) is None:
+            if (current := self._image_with_location(uuid, old)) is None:
                 raise Conflict("its data were deleted meanwhile")
             with self._store.transaction() as txn:
-                images.check_changeable(txn, now)
+                images.check_changeable(txn, current)
                 self._arrivals.finish(txn, arrival.ticket)
                 position = images.append_update(
-                    txn, request, now, Changes(), add_locations=[new], remove_locations=[old["key"]], conditional=False
+                    txn,
+                    request,
+                    current,
+                    Changes(),
+                    add_locations=[new],
+                    remove_locations=[old["key"]],
+                    conditional=False,
                 )
-        await images.settle(now, position, request)
+        await images.settle(current, position, request)
         progress.converted += 1
 
     async def _counted(self, data: Data, progress: Progress) -> AsyncIterator[bytes]:

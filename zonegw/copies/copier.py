@@ -38,12 +38,12 @@ logger = logging.getLogger(__name__)
 
 # The number of concurrent background copies. Copies that clients request are bounded by the limit on imports.
 COPIES_MAX = 8
-_SWEEP_S = 60
+_JOURNAL_CLEANUP_S = 60
 # The longest interval between two checks of whether another gateway has finished the copy.
-_LOOK_MAX_S = 1.0
+_POLL_MAX_S = 1.0
 # Another zone's request for a copy can arrive before the changefeed delivers the image. These bound the polling for it.
-_FEED_LOOKS = 50
-_FEED_LOOK_S = 0.1
+_FEED_POLLS = 50
+_FEED_POLL_S = 0.1
 
 Write = Callable[[AsyncGenerator[bytes]], Awaitable[StoredLocation]]
 Assemble = Callable[[Listed], Awaitable[StoredLocation]]
@@ -134,11 +134,11 @@ class Copier:
             if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
                 raise DataUnavailable(f"its data are back in store {name}, which the registry will learn soon")
         project = image["owner"] or ""
-        needs_place = request is None and (uuid, name) not in copying.running
-        if needs_place:
+        needs_slot = request is None and (uuid, name) not in copying.running
+        if needs_slot:
             await copying.places.take(project)
         copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches, is_prefetched))
-        if needs_place:
+        if needs_slot:
             copy.task.add_done_callback(lambda _: copying.places.give_back(project))
         copy.is_urgent |= request is not None
         await asyncio.wait([copy.task])
@@ -154,7 +154,7 @@ class Copier:
         """
         if request is not None:
             image = self._image(uuid)
-            is_prefetched = any("prefetched" in at for at in in_store(image, self._own.zone, store))
+            is_prefetched = any("prefetched" in location for location in in_store(image, self._own.zone, store))
             if is_prefetched and (request.who.is_admin or request.who.project == image["owner"]):
                 await self._ingest.ask(MakePermanent(uuid, request))
 
@@ -206,27 +206,29 @@ class Copier:
     async def sweep(self) -> None:
         """Periodically delete the journals of partial downloads that no copy will resume. Runs until cancelled."""
         while True:
-            await asyncio.sleep(_SWEEP_S)
+            await asyncio.sleep(_JOURNAL_CLEANUP_S)
             await self._copying.journals.sweep(self._is_wanted)
 
     async def _run(self, copy: _Copy) -> None:
-        backoff = Backoff(_LOOK_MAX_S / 20, _LOOK_MAX_S)
+        backoff = Backoff(_POLL_MAX_S / 20, _POLL_MAX_S)
         while not has_copy(self._image(copy.uuid), self._own.zone, copy.store):
             with suppress(CopyNotNeeded, LeaseLost, _NextSource):
                 async with self._ingest.arrival() as arrival:
                     step = BeginCopy(arrival.ticket, copy.uuid, copy.store, copy.is_prefetched)
                     # A client's request is not repeated, so it waits for the registry, which is not connected right
                     # after a start.
-                    grant = await (self._despite_outage(arrival.begin, step) if copy.request else arrival.begin(step))
+                    grant = await (
+                        self._retry_during_outage(arrival.begin, step) if copy.request else arrival.begin(step)
+                    )
                     return await self._attempt(copy, arrival, cast("Image", grant.image))
             await asyncio.sleep(backoff.next_s())
         return None
 
     async def _attempt(self, copy: _Copy, arrival: Arrival, image: Image) -> None:
         write = partial(arrival.write, caller=f"project {image['owner']}", size=_expected(image).size)
-        async with self._written(copy, image, write, write) as (placed, link_bytes):
+        async with self._write_from_nearest(copy, image, write, write) as (placed, link_bytes):
             step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
-            await self._despite_outage(arrival.finish, step)
+            await self._retry_during_outage(arrival.finish, step)
 
     async def put_back(self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool) -> None:
         """Restore a lost copy from another source, as a whole object under its old key. Raises GatewayError.
@@ -251,8 +253,8 @@ class Copier:
                 # A failed write would also destroy the corrupt object, which may be all that is left. So the data are
                 # first read into the journal.
                 async with (
-                    self._written(copy, image, read) if is_damaged else nullcontext(),
-                    self._written(copy, image, write),
+                    self._write_from_nearest(copy, image, read) if is_damaged else nullcontext(),
+                    self._write_from_nearest(copy, image, write),
                 ):
                     return
 
@@ -272,20 +274,20 @@ class Copier:
 
         Returns the new location. Raises GatewayError.
         """
-        for _ in range(_FEED_LOOKS):
+        for _ in range(_FEED_POLLS):
             with suppress(NotFound, DataUnavailable, ValueError):
                 image = self._image(uuid)
-                if any(at.zone == zone and not at.is_lost for at in _expected(image).copies):
+                if any(source.zone == zone and not source.is_lost for source in _expected(image).copies):
                     break
-            await asyncio.sleep(_FEED_LOOK_S)
+            await asyncio.sleep(_FEED_POLL_S)
         else:
             raise NotFound(f"this zone knows of no data of that image in zone {zone}")
         copy = _Copy(uuid, self._own.chosen(store).name, is_urgent=True)
-        async with self._written(copy, image, write) as (placed, _):
+        async with self._write_from_nearest(copy, image, write) as (placed, _):
             return placed
 
     @asynccontextmanager
-    async def _written(
+    async def _write_from_nearest(
         self, copy: _Copy, image: Image, write: Write, assemble: Assemble | None = None
     ) -> AsyncIterator[tuple[StoredLocation, int | None]]:
         """Store the image's data from the nearest source with `write` or `assemble`, and verify them.
@@ -297,27 +299,33 @@ class Copier:
         link = self._copying.link
         expected = _expected(image)
         sources = dict.fromkeys((*expected.copies, *copy.caches))
-        far = [at for at in sources if at.zone != self._own.zone and not at.is_lost and at not in copy.skipped]
+        remote_sources = [
+            source
+            for source in sources
+            if source.zone != self._own.zone and not source.is_lost and source not in copy.skipped
+        ]
         if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
             try:
-                placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
+                placed = await self._write_verified(write, image, data.whole(self._limits.data_chunk_bytes))
             except (DataUnavailable, NotFound) as error:  # corrupt, or evicted from the cache
                 copy.skips_own = True
-                raise _NextSource(error.message) if far else error from None
+                raise _NextSource(error.message) if remote_sources else error from None
             yield placed, None
             return
-        if not far:
+        if not remote_sources:
             raise DataUnavailable("no copy of the image's data can be read now")
         max_bytes = writer.CHECKPOINT_BYTES if assemble and self._own.deduplicates(copy.store) else None
         journal = self._copying.journals.open(expected, copy.store, max_bytes)
         wanted = partial(self._image, copy.uuid)
-        pull = Pull(link, far, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
+        pull = Pull(link, remote_sources, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
         try:
             try:
-                if assemble and (listed := await self._listed(copy, image, far, pull)):
+                if assemble and (listed := await self._chunk_listing(copy, image, remote_sources, pull)):
                     placed = await assemble(listed)
                 else:
-                    placed = await self._checked(write, image, delta.rest(pull, self._own.known(copy.store, image)))
+                    placed = await self._write_verified(
+                        write, image, delta.rest(pull, self._own.known(copy.store, image))
+                    )
             finally:
                 await journal.flush()
             yield placed, pull.received.total()
@@ -328,18 +336,18 @@ class Copier:
             raise _NextSource(error.message) from None
         except WrongData as error:
             await journal.discard()
-            sender = max(far, key=pull.received.__getitem__)
+            sender = max(remote_sources, key=pull.received.__getitem__)
             copy.skipped.add(sender)
             link.distrust(copy.uuid, sender)
-            raise _NextSource(error.message) if len(far) > 1 else error from None
+            raise _NextSource(error.message) if len(remote_sources) > 1 else error from None
         except NotFound:
             await journal.discard()
             raise
         if pull.received:
-            link.client.traffic.copied[max(far, key=pull.received.__getitem__).zone] += expected.size
+            link.client.traffic.copied[max(remote_sources, key=pull.received.__getitem__).zone] += expected.size
         await journal.discard()
 
-    async def _listed(self, copy: _Copy, image: Image, far: list[Copy], pull: Pull) -> Listed | None:
+    async def _chunk_listing(self, copy: _Copy, image: Image, remote_sources: list[Copy], pull: Pull) -> Listed | None:
         """Return the image's chunk listing if the copy can be assembled from chunks without hashing all data, else
         None.
 
@@ -349,7 +357,10 @@ class Copier:
         own = self._own
         link = self._copying.link
         sha512 = _expected(image).sha512
-        home = next((at for at in link.in_order(far, is_new=True)[:1] if at.zone == image["home_zone"]), None)
+        home = next(
+            (source for source in link.in_order(remote_sources, is_new=True)[:1] if source.zone == image["home_zone"]),
+            None,
+        )
         if copy.reads_all or not pull.size or not own.deduplicates(copy.store) or in_store(image, own.zone, copy.store):
             return None
         if home is None or sha512 is None or image["checksum"] is None or "instance_uuid" not in image["properties"]:
@@ -370,7 +381,7 @@ class Copier:
         listed = Listed(pull.size, image["checksum"], sha512, summary.chunks_blake3, chunks, pull.read)
         return listed if summary.sha512 == sha512 else None
 
-    async def _checked(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
+    async def _write_verified(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
         async def while_wanted() -> AsyncGenerator[bytes]:
             async for piece in body:
                 self._image(image["uuid"])
@@ -381,17 +392,19 @@ class Copier:
         check_copy(image, placed)
         return placed
 
-    async def _despite_outage(self, ask: Callable[[Step[Result]], Awaitable[Result]], step: Step[Result]) -> Result:
+    async def _retry_during_outage(
+        self, send: Callable[[Step[Result]], Awaitable[Result]], step: Step[Result]
+    ) -> Result:
         """Send `step` to the leader, and retry for up to `fetch_outage_max_s` while the registry is unreachable."""
         limits = self._limits
         clock = asyncio.get_running_loop().time
         backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
-        end = clock() + limits.fetch_outage_max_s
-        while clock() < end:
+        deadline = clock() + limits.fetch_outage_max_s
+        while clock() < deadline:
             with suppress(Degraded):
-                return await ask(step)
+                return await send(step)
             await asyncio.sleep(backoff.next_s())
-        return await ask(step)
+        return await send(step)
 
 
 def _expected(image: Image) -> Expected:

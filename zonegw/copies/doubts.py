@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 OWNERS_MAX = 1000
 KEPT_MAX = 256
 _CHARS_MAX = 255
-_LOOK_S = 0.5
+_POLL_S = 0.5
 
 
 class _Report(NamedTuple):
@@ -60,10 +60,10 @@ class Doubts:
         # After a change of either, the registry may have been restored.
         self._epoch = 0
         self._link_changes = 0
-        link.on_position(self._heard)
+        link.on_position(self._on_position)
         link.on_link_change(self._link_changed)
 
-    def _heard(self, position: Position, _age_s: float) -> None:
+    def _on_position(self, position: Position, _age_s: float) -> None:
         self._epoch = position[0]
 
     def _link_changed(self, _is_up: bool) -> None:
@@ -73,7 +73,7 @@ class Doubts:
         """Send the health report whenever it changes or the registry may have been restored. Runs until cancelled."""
         sent: tuple[_Report, int, int] | None = None
         while True:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
                 continue
             report = self._report()

@@ -84,9 +84,9 @@ class Findings:
         self._link = link
         self._epoch = 0
         self._wake = asyncio.Event()
-        link.on_position(self._heard)
+        link.on_position(self._on_position)
 
-    def _heard(self, position: Position, _age_s: float) -> None:
+    def _on_position(self, position: Position, _age_s: float) -> None:
         self._epoch = position[0]
         self._wake.set()
 

@@ -17,7 +17,7 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 class HeldImages:
@@ -109,7 +109,7 @@ class HeldImages:
         by_uuid: dict[str, Rollout] = {}
         for rollout in self._rollouts():
             by_uuid.setdefault(rollout.predecessor.row["uuid"], rollout)
-        return list(map(_described, by_uuid.values()))
+        return list(map(_describe_rollout, by_uuid.values()))
 
     def _withdrawn(self) -> list[dict[str, Any]]:
         """Return UUID and name of the images that an operator has withdrawn here, and that clients could otherwise
@@ -146,7 +146,7 @@ class HeldImages:
         db = self._db
         link = self._link
         while True:
-            await asyncio.sleep(_LOOK_S + link.slack_s)
+            await asyncio.sleep(_POLL_S + link.slack_s)
             if not (link.up and link.level >= public_images.LEVEL and db.feed_state.is_current):
                 continue
             due = self._holdings(), db.catalogue.epoch(db.store.committed()), self._link_changes
@@ -161,7 +161,7 @@ class HeldImages:
                 await asyncio.sleep(db.config.limits.retry_delay_max_s)
 
 
-def _described(rollout: Rollout) -> dict[str, Any]:
+def _describe_rollout(rollout: Rollout) -> dict[str, Any]:
     row = rollout.predecessor.row
     verdict, successor, _ = rollout.decision
     return {

@@ -22,7 +22,7 @@ BYTES_MAX = 100 << 40
 # The number of retained images per project. Each has a row in the zone's database.
 IMAGES_MAX = 1_000_000
 # A project may take 80 % of the space that other data leave, which is four times the space that then stays free.
-_TIMES_THE_ROOM = 4
+_FREE_SPACE_FACTOR = 4
 # How long quotas are cached, and how long a refused project is reported. The replicator retries within a minute.
 _QUOTAS_S = 60
 _REFUSED_S = 150
@@ -39,8 +39,8 @@ class KeptBounds:
         self._blobs = blobs
         self._quotas = quotas
         self._registry = registry
-        self._of_registry: dict[str, int | None] = {}
-        self._asked_at = 0.0
+        self._registry_quotas: dict[str, int | None] = {}
+        self._quotas_cleared_at = 0.0
         self._refused: dict[str | None, tuple[float, str]] = {}
 
     @property
@@ -62,14 +62,14 @@ class KeptBounds:
         """
         project = image["owner"]
         kept = kept_by(self._db.store.read(), image["owner"])
-        why = await self._exceeded(image, store, kept) if kept.images else None
+        why = await self._refusal_reason(image, store, kept) if kept.images else None
         if why is None:
             self._refused.pop(project, None)
         else:
             self._refused[project] = time.monotonic() + _REFUSED_S, why
         return why is None
 
-    async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
+    async def _refusal_reason(self, image: Image, store: str | None, kept: Kept) -> str | None:
         size = image["size"] or 0
         taken = kept.stored_bytes
         # Last copies are exempt, or they would block the newer backups that release them.
@@ -77,23 +77,25 @@ class KeptBounds:
         are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
         if are_few and size <= 2 * max(copy.size for copy in last):
             taken -= kept.last_bytes
-        what = f"{taken / 2**20:,.0f} MiB are kept"
-        into = self._blobs.own_stores.chosen(store)
+        usage = f"{taken / 2**20:,.0f} MiB are kept"
+        target = self._blobs.own_stores.chosen(store)
         coming = min(size, taken)  # a deduplicating store may need far less than the size
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} images are kept, which is the most"
         if not taken:
             return None
-        if isinstance(into, FilesystemStore):
-            room = min(into.max_bytes - into.used_bytes, into.free_bytes - self._db.config.limits.disk_reserve_bytes)
-            if taken + coming >= _TIMES_THE_ROOM * (room - coming):
-                return f"{what}, and store {into.name} has {max(0, room) / 2**20:,.0f} MiB left for all"
-        most = await self._most_bytes(image)
-        if taken >= most:
-            return f"{what} of at most {most / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
+        if isinstance(target, FilesystemStore):
+            free = min(
+                target.max_bytes - target.used_bytes, target.free_bytes - self._db.config.limits.disk_reserve_bytes
+            )
+            if taken + coming >= _FREE_SPACE_FACTOR * (free - coming):
+                return f"{usage}, and store {target.name} has {max(0, free) / 2**20:,.0f} MiB left for all"
+        limit = await self._limit_bytes(image)
+        if taken >= limit:
+            return f"{usage} of at most {limit / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
         return None
 
-    async def _most_bytes(self, image: Image) -> int:
+    async def _limit_bytes(self, image: Image) -> int:
         """Return how many bytes the retained copies of the image's project may take.
 
         Unless `kept_max_bytes` is set, the limit lets the project replace its whole quota of images once a day.
@@ -102,12 +104,12 @@ class KeptBounds:
         config = self._db.config
         if config.deletion.kept_max_bytes or project is None:
             return config.deletion.kept_max_bytes or BYTES_MAX
-        if time.monotonic() - self._asked_at > _QUOTAS_S:
-            self._of_registry = {}
-            self._asked_at = time.monotonic()
-        if project not in self._of_registry:
+        if time.monotonic() - self._quotas_cleared_at > _QUOTAS_S:
+            self._registry_quotas = {}
+            self._quotas_cleared_at = time.monotonic()
+        if project not in self._registry_quotas:
             quota = (await self._registry.project(project))["bytes_max"]
-            self._of_registry[project] = quota
-        quotas = (self._of_registry[project], self._quotas.size_max(project))
+            self._registry_quotas[project] = quota
+        quotas = (self._registry_quotas[project], self._quotas.size_max(project))
         days = 2 + replicas.keep_s(image, config.zone) // 86_400
         return min([BYTES_MAX, *(days * quota for quota in quotas if quota is not None)])

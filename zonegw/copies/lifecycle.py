@@ -70,18 +70,25 @@ class DataLifecycle:
         """
         self._predecessors.image_deleted(txn, image, has_tombstone=False)
         self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image))
-        far = (
-            at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
+        remote = (
+            location
+            for location in image["locations"]
+            if location["zone"] != self._zone and not replicas.is_protected(image, location["zone"])
         )
         by_rule = replicas.of(image)  # these zones fetch their copies themselves
         self._garbage.discard(
-            txn, (at for at in far if "placed_by" in at or not (at["zone"] in by_rule or "prefetched" in at))
+            txn,
+            (
+                location
+                for location in remote
+                if "placed_by" in location or not (location["zone"] in by_rule or "prefetched" in location)
+            ),
         )
 
     def prefetched_changed(self, txn: Txn, image: Image, location: Location | None) -> None:
         """Record `location` as the image's prefetched copy in this zone, or remove that copy if `location` is None."""
-        ground = "the copy was replaced" if location else "it was removed from its image"
-        prefetched_copies.replace(txn, self._catalogue, self._garbage, image, location, ground)
+        reason = "the copy was replaced" if location else "it was removed from its image"
+        prefetched_copies.replace(txn, self._catalogue, self._garbage, image, location, reason)
         txn.after_commit(self.prefetch.scan)
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:
@@ -104,20 +111,30 @@ class DataLifecycle:
         """Discard the data at new `locations`, after the registry refused the write that adds them and it was
         dropped.
         """
-        for at in locations:
-            own = prefetched.location(txn, owners.owner(txn, at["key"]) or "") if is_valid(at["key"]) else None
-            if own is None or own["key"] != at["key"]:  # A prefetched copy that was to become permanent stays as it is.
-                self._garbage.discard(txn, [at])
+        for location in locations:
+            own = (
+                prefetched.location(txn, owners.owner(txn, location["key"]) or "")
+                if is_valid(location["key"])
+                else None
+            )
+            if (
+                own is None or own["key"] != location["key"]
+            ):  # A prefetched copy that was to become permanent stays as it is.
+                self._garbage.discard(txn, [location])
 
     def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
         """Handle a new copy whose locations the registry refused because it doesn't have the image.
 
         Returns whether the ledger accounts for the data without the refused write, because they are retained or gone.
         """
-        if any(at["zone"] != self._zone for at in locations):
+        if any(location["zone"] != self._zone for location in locations):
             return False
-        retained = {at["key"] for at in self._catalogue.retained(txn, uuid)}
-        rest = [at for at in locations if at["key"] not in retained and owners.owner(txn, at["key"]) == uuid]
+        retained = {location["key"] for location in self._catalogue.retained(txn, uuid)}
+        rest = [
+            location
+            for location in locations
+            if location["key"] not in retained and owners.owner(txn, location["key"]) == uuid
+        ]
         txn.after_commit(self._unseen.ask)
         image = self._catalogue.intact_copy(txn, key_of(uuid))
         if rest and image is not None and replicas.is_protected(image, self._zone):
@@ -130,7 +147,7 @@ class DataLifecycle:
         """Prepare an image from the registry for the catalogue: return it with this zone's unregistered copies
         added.
         """
-        self._ask_about(txn, image)
+        self._recheck_if_unseen(txn, image)
         if self._deletes_keys:
             key_users.record(txn, image)
         image = prefetched.arriving(txn, image, self._zone)
@@ -138,7 +155,7 @@ class DataLifecycle:
             txn.after_commit(self._unseen.ask)
         return merged
 
-    def _ask_about(self, txn: Txn, image: Image) -> None:
+    def _recheck_if_unseen(self, txn: Txn, image: Image) -> None:
         if txn.get("unseen", key_of(image["uuid"])) is not None:
             txn.after_commit(self._unseen.ask)
 
@@ -148,11 +165,11 @@ class DataLifecycle:
         `by` is the actor that deleted the image, as the registry identified it by certificate. `has_namesake` means
         that a different image with this UUID was created here, which the registry doesn't have.
         """
-        known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
-        self._ask_about(txn, image)
+        is_trusted = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
+        self._recheck_if_unseen(txn, image)
         by_other_zone = by.get("zone") not in (None, self._zone)
         self._predecessors.image_deleted(txn, image, has_tombstone=True, by_other_zone=by_other_zone)
-        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
+        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not is_trusted)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)
         if self._deletes_keys:
@@ -179,7 +196,9 @@ class DataLifecycle:
         for location in here:
             if is_borrowed(location["key"]) and owners.owns(txn, image, location):
                 owners.forget(txn, location["key"])
-        self._unseen.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
+        self._unseen.image_missing(
+            txn, image | {"locations": [location for location in here if not is_borrowed(location["key"])]}
+        )
         self._activity.image_deleted(txn, image["uuid"])
         txn.after_commit(self._unseen.ask)
         txn.after_commit(partial(self.prefetch.image_changed, image))
@@ -210,16 +229,20 @@ class DataLifecycle:
         """Release this zone's stored and cached data of `locations`, which were removed from an image that still
         exists.
         """
-        here = [at for at in locations if at["zone"] == self._zone and owners.owns(txn, image, at)]
+        here = [
+            location for location in locations if location["zone"] == self._zone and owners.owns(txn, image, location)
+        ]
         kept = {location["key"] for location in image["locations"]}
-        lent = [at for at in here if borrowed(at["key"]) in kept]  # exported to Glance in place
+        lent = [location for location in here if borrowed(location["key"]) in kept]  # exported to Glance in place
         for location in lent:
             owners.forget(txn, location["key"])
         here = [location for location in here if location not in lent]
         # If the ledger doesn't know the replacement, the database was restored from an older copy. The data store may
         # be older too, and lack the new data.
-        others = [at for at in image["locations"] if at["zone"] == self._zone and is_valid(at["key"])]
-        is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
+        others = [
+            location for location in image["locations"] if location["zone"] == self._zone and is_valid(location["key"])
+        ]
+        is_older = others and not any(owners.owner(txn, location["key"]) for location in others)
         is_retained = False
         if is_older and replicas.is_protected(image, self._zone):
             is_retained = self._retain(txn, image, here)

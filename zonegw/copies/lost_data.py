@@ -73,12 +73,12 @@ class LostData:
         self._was_current = False
         self._checking = asyncio.Lock()  # two checks would repair the same file
         self._lost = {FILES: 0, REMOTE: 0}
-        self._untold = {FILES: False, REMOTE: False}  # whether changes are still to be reported to the registry
+        self._unreported = {FILES: False, REMOTE: False}  # whether changes are still to be reported to the registry
         self._in_doubt: dict[str, dict[str, float]] = {FILES: {}, REMOTE: {}}  # since when, by store
-        self._doubt_s = self._limits.lost_data_retry_s / 2  # a mount that is late by less than this changes nothing
+        self._grace_s = self._limits.lost_data_retry_s / 2  # a mount that is late by less than this changes nothing
         self._checked_at = {FILES: 0.0, REMOTE: 0.0}
-        self._silent: set[str] = set()  # stores whose file system hung or failed during the last check
-        self._was_cut_short = False  # whether a remote store did not respond during the last check
+        self._unresponsive: set[str] = set()  # stores whose file system hung or failed during the last check
+        self._was_incomplete = False  # whether a remote store did not respond during the last check
 
     @property
     def count(self) -> int:
@@ -109,17 +109,17 @@ class LostData:
         limits = self._limits
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_data_check_s)
         while True:
-            await self._has_catalogue()
+            await self._wait_for_catalogue()
             self._was_current = self._was_current or self._feed.is_current
-            has_news = partial(self._has_news, self._own.rechecks, self._mounts.unmounted)
+            has_news = partial(self._needs_early_check, self._own.rechecks, self._mounts.unmounted)
             await self.check()
             is_missing = self._lost[FILES] or self._in_doubt[FILES]
             if not is_missing:
                 backoff.reset()
-            is_over = not (is_missing or self._untold[FILES] or self._silent)
-            await self._pause(FILES, limits.lost_data_check_s if is_over else backoff.next_s(), has_news)
+            is_healthy = not (is_missing or self._unreported[FILES] or self._unresponsive)
+            await self._pause(FILES, limits.lost_data_check_s if is_healthy else backoff.next_s(), has_news)
 
-    def _has_news(self, rechecks: int, unmounted: str | None) -> bool:
+    def _needs_early_check(self, rechecks: int, unmounted: str | None) -> bool:
         """Return whether the files must be checked early: on request, after a change of mounts, or once the feed is
         current.
 
@@ -138,19 +138,23 @@ class LostData:
         store = self._images.store
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_remote_check_s)
         while True:
-            await self._has_catalogue()
-            has_news = partial(self._has_remote_news, self._own.remote_rechecks, totals(store.committed()).copies)
+            await self._wait_for_catalogue()
+            has_news = partial(
+                self._needs_early_remote_check, self._own.remote_rechecks, totals(store.committed()).copies
+            )
             await self.check_remote()
-            is_over = not (self._lost[REMOTE] or self._untold[REMOTE] or self._in_doubt[REMOTE] or self._was_cut_short)
-            if is_over or self._untold[REMOTE]:
+            is_healthy = not (
+                self._lost[REMOTE] or self._unreported[REMOTE] or self._in_doubt[REMOTE] or self._was_incomplete
+            )
+            if is_healthy or self._unreported[REMOTE]:
                 backoff.reset()
-            await self._pause(REMOTE, limits.lost_remote_check_s if is_over else backoff.next_s(), has_news)
+            await self._pause(REMOTE, limits.lost_remote_check_s if is_healthy else backoff.next_s(), has_news)
 
-    def _has_remote_news(self, rechecks: int, copies: int) -> bool:
+    def _needs_early_remote_check(self, rechecks: int, copies: int) -> bool:
         may_have_data = bool(self._in_doubt[REMOTE]) and totals(self._images.store.committed()).copies != copies
         return may_have_data or self._own.remote_rechecks != rechecks
 
-    async def _has_catalogue(self) -> None:
+    async def _wait_for_catalogue(self) -> None:
         while self._images.catalogue.position(self._images.store.read()) is None:  # noqa: ASYNC110
             await asyncio.sleep(self._limits.retry_delay_max_s)
 
@@ -159,25 +163,25 @@ class LostData:
         ends.
         """
         clock = asyncio.get_running_loop().time
-        ends = (since + self._doubt_s for since in self._in_doubt[kind].values())
+        ends = (since + self._grace_s for since in self._in_doubt[kind].values())
         end = min([clock() + seconds, *(end for end in ends if end > self._checked_at[kind])])
         while (left_s := end - clock()) > 0:
             await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
             if kind == FILES and self._mounts.unmounted is not None:
-                self._silent |= await self._mounts.identify()
+                self._unresponsive |= await self._mounts.identify()
             if has_news():
                 return
 
     async def check(self) -> None:
         """Compare the catalogue with the file system stores, then report and repair missing or corrupt copies."""
         async with self._checking:
-            self._silent = await self._mounts.identify()
+            self._unresponsive = await self._mounts.identify()
             if len(self._zones.endpoints(self._own.zone)) > 1:
                 return  # what is missing here may be in files of the zone's other gateway
-            lost, found = await self._compare()
-            await self._settle(FILES, lost + self._withheld(), found)
+            lost, found = await self._scan_files()
+            await self._report_and_repair(FILES, lost + self._corrupt_copies(), found)
 
-    def _withheld(self) -> list[Copy]:
+    def _corrupt_copies(self) -> list[Copy]:
         """Return the copies that are marked corrupt but are still in their stores."""
         read = self._images.store.read()
         uuids_by_key = {key: owners.owner(read, key) for key in owners.damaged(read)}
@@ -185,29 +189,31 @@ class LostData:
         for key, uuid in uuids_by_key.items():
             image = self._images.catalogue.registered(read, uuid) if uuid else None
             if image:
-                corrupt += [(image["uuid"], at) for at in image["locations"] if at["key"] == key]
+                corrupt += [(image["uuid"], location) for location in image["locations"] if location["key"] == key]
         return corrupt
 
     async def check_remote(self) -> None:
         """Compare the catalogue with the S3, Swift and Ceph stores, then report and repair missing copies."""
-        await self._settle(REMOTE, *await self._ask())
+        await self._report_and_repair(REMOTE, *await self._scan_remote())
 
-    async def _settle(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
+    async def _report_and_repair(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
         """Report the `lost` copies and those `found` again to the registry, and try to restore the lost ones."""
         before = self._lost[kind]
         self._lost[kind] = len(lost)
         if lost and len(lost) != before:
             first = ", ".join(uuid for uuid, _ in lost[:5])
             logger.error("the data of %d images are missing in this zone, among them %s", len(lost), first)
-        missing = await self._tell([copy for copy in lost if copy[1]["status"] == "active"], "pending")
-        back = await self._tell(found, "active")
-        self._untold[kind] = not (missing and back) or (bool(lost) and not self._images.is_connected)
+        lost_reported = await self._report_status([copy for copy in lost if copy[1]["status"] == "active"], "pending")
+        found_reported = await self._report_status(found, "active")
+        self._unreported[kind] = not (lost_reported and found_reported) or (
+            bool(lost) and not self._images.is_connected
+        )
         async for uuid, location in self._oldest_first(lost):
             with skipped(f"lost data of image {uuid}"):
-                if self._is_owed(uuid, location) or await self._fetch(uuid, location):
+                if self._is_left_to_replicator(uuid, location) or await self._fetch(uuid, location):
                     self._lost[kind] -= 1
 
-    def _is_owed(self, uuid: str, lost: Location) -> bool:
+    def _is_left_to_replicator(self, uuid: str, lost: Location) -> bool:
         """Return whether the replicator will restore this lost copy, so that no repair is needed here.
 
         The replicator restores an image's original only into the store that lost it, which must still be configured.
@@ -218,7 +224,7 @@ class LostData:
             return False
         return own.zone in replicas.of(image) or own.has(lost["store"])
 
-    def _counted(self, kind: str, lost: list[Copy], in_doubt: set[str]) -> list[Copy]:
+    def _apply_grace_period(self, kind: str, lost: list[Copy], in_doubt: set[str]) -> list[Copy]:
         """Record which stores are suspect as a whole (`in_doubt`), and return the `lost` copies that count as missing.
 
         In a suspect store only copies of replicated images count, and only after a grace period.
@@ -226,12 +232,13 @@ class LostData:
         now = self._checked_at[kind] = asyncio.get_running_loop().time()
         since = self._in_doubt[kind] = {name: self._in_doubt[kind].get(name, now) for name in sorted(in_doubt)}
         return [
-            (uuid, at)
-            for uuid, at in lost
-            if at["store"] not in since or (now >= since[at["store"]] + self._doubt_s and self._is_spare(uuid))
+            (uuid, location)
+            for uuid, location in lost
+            if location["store"] not in since
+            or (now >= since[location["store"]] + self._grace_s and self._is_replicated(uuid))
         ]
 
-    def _is_spare(self, uuid: str) -> bool:
+    def _is_replicated(self, uuid: str) -> bool:
         """Return whether this zone's data of the image are a replica, or a replicated original with a copy in another
         zone.
         """
@@ -239,7 +246,9 @@ class LostData:
         zone = self._own.zone
         if image is None or not (zones := replicas.of(image)):
             return False
-        return zone in zones or any(at["zone"] != zone and at["status"] == "active" for at in image["locations"])
+        return zone in zones or any(
+            location["zone"] != zone and location["status"] == "active" for location in image["locations"]
+        )
 
     async def _oldest_first(self, lost: list[Copy]) -> AsyncIterator[Copy]:
         """Yield the lost copies, oldest image first, so that each restored backup reuses the chunks of the previous
@@ -254,7 +263,7 @@ class LostData:
         for copy in sorted(lost, key=lambda copy: created.get(copy[0], 0)):
             yield copy
 
-    async def _compare(self) -> tuple[list[Copy], list[Copy]]:
+    async def _scan_files(self) -> tuple[list[Copy], list[Copy]]:
         """Scan the file system stores, and return the missing copies and the copies that are marked lost but exist."""
         own = self._own
         remote = {store.name for store in self._own.remote()}
@@ -265,12 +274,12 @@ class LostData:
         absent = set[str]()
         while True:
             began = time.perf_counter()
-            if not (rows := self._copies(after, lambda name: name not in remote and name not in self._silent)):
+            if not (rows := self._copies(after, lambda name: name not in remote and name not in self._unresponsive)):
                 break
             after = rows[-1][0]
             seen += self._limits.list_chunk_rows
             busy_s = time.perf_counter() - began
-            copies = [(uuid, at) for _, uuid, locations in rows for at in locations]
+            copies = [(uuid, location) for _, uuid, locations in rows for location in locations]
             lost += [copy for copy in copies if not own.has(copy[1]["store"])]
             for store in own.files():
                 here = [copy for copy in copies if copy[1]["store"] == store.name]
@@ -279,7 +288,7 @@ class LostData:
                 try:
                     sizes = await own.sizes(store, [location["key"] for _, location in here]) if here else []
                 except DataUnavailable:
-                    self._silent.add(store.name)
+                    self._unresponsive.add(store.name)
                     continue
                 for (uuid, location), size in zip(here, sizes, strict=True):
                     if size is None or location["size"] not in (None, size):
@@ -288,14 +297,14 @@ class LostData:
                         found.append((uuid, location))
             await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1) if seen > _UNPACED_IMAGES else 0)
         if lost:  # an operator may have unmounted a file system meanwhile, because it hung
-            self._silent |= await self._mounts.identify()
-        left_out = self._silent | {name for name in absent if not own.is_absent(name)}  # or mounted one
+            self._unresponsive |= await self._mounts.identify()
+        left_out = self._unresponsive | {name for name in absent if not own.is_absent(name)}  # or mounted one
         lost = [copy for copy in lost if copy[1]["store"] not in left_out]
         stores = {location["store"] for _, location in lost}
         in_doubt = {name for name in stores if own.is_absent(name) or not own.has(name)}
-        return self._counted(FILES, lost, in_doubt), found
+        return self._apply_grace_period(FILES, lost, in_doubt), found
 
-    async def _ask(self) -> tuple[list[Copy], list[Copy]]:
+    async def _scan_remote(self) -> tuple[list[Copy], list[Copy]]:
         """Scan the S3, Swift and Ceph stores, and return the missing copies and those that are marked lost but exist.
 
         A store that doesn't respond is skipped until the next check.
@@ -320,8 +329,12 @@ class LostData:
         for name in empty:
             logger.error("%s", _seems_empty(name))
         # Check again: a store may have been wrong for a moment, or the image was deleted meanwhile.
-        lost = [copy for copy in self._counted(REMOTE, lost, empty) if await self._is_there(stores, copy[1]) is False]
-        self._was_cut_short = len(stores) < len(self._own.remote())
+        lost = [
+            copy
+            for copy in self._apply_grace_period(REMOTE, lost, empty)
+            if await self._is_there(stores, copy[1]) is False
+        ]
+        self._was_incomplete = len(stores) < len(self._own.remote())
         return lost, found
 
     async def _is_there(self, stores: dict[str, DataStore], location: Location) -> bool | None:
@@ -363,12 +376,20 @@ class LostData:
                 image = catalogue.registered(read, uuid)
                 if catalogue.has_pending(read, uuid) and catalogue.get(read, uuid) is None:
                     continue  # deleted here
-                here = [at for at in (image["locations"] if image else ()) if self._is_here(at)]
-                checked = [at for at in here if chosen(at["store"]) and not owners.is_damaged(read, at["key"])]
-                if any(at["status"] == "active" and self._own.has(at["store"]) for at in here):
+                here = [location for location in (image["locations"] if image else ()) if self._is_here(location)]
+                checked = [
+                    location
+                    for location in here
+                    if chosen(location["store"]) and not owners.is_damaged(read, location["key"])
+                ]
+                if any(location["status"] == "active" and self._own.has(location["store"]) for location in here):
                     # This copy has replaced those in stores that are no longer configured.
-                    checked = [at for at in checked if at["status"] == "active" or self._own.has(at["store"])]
-                rows[-1][2].extend(at for at in checked if image and owners.owns(read, image, at))
+                    checked = [
+                        location
+                        for location in checked
+                        if location["status"] == "active" or self._own.has(location["store"])
+                    ]
+                rows[-1][2].extend(location for location in checked if image and owners.owns(read, image, location))
         return rows
 
     def _is_here(self, location: Location) -> bool:
@@ -376,37 +397,37 @@ class LostData:
 
     # Registry.
 
-    async def _tell(self, copies: list[Copy], status: Literal["active", "pending"]) -> bool:
+    async def _report_status(self, copies: list[Copy], status: Literal["active", "pending"]) -> bool:
         """Set the status of these locations in the registry, and return whether that succeeded for all of them.
 
         After a refusal, or while the registry is unreachable, the next check must come soon.
         """
-        is_told = self._images.is_connected or all("prefetched" in at for _, at in copies)
-        if not is_told:
+        is_reported = self._images.is_connected or all("prefetched" in location for _, location in copies)
+        if not is_reported:
             copies = [copy for copy in copies if "prefetched" in copy[1]]
         for start in range(0, len(copies), self._limits.park_batch_max):
             part = copies[start : start + self._limits.park_batch_max]
-            setting = (self._images.store.writer(self._set, *copy, status) for copy in part)
+            setting = (self._images.store.writer(self._set_status, *copy, status) for copy in part)
             results = await asyncio.gather(*setting, return_exceptions=True)
             for (uuid, _), result in zip(part, results, strict=True):
                 if isinstance(result, GatewayError):
                     logger.warning("the registry can't be told of the data of image %s: %s", uuid, result)
-                    is_told = False
+                    is_reported = False
                 elif isinstance(result, BaseException):
                     raise result
-        return is_told
+        return is_reported
 
-    async def _set(self, uuid: str, location: Location, status: Literal["active", "pending"]) -> None:
+    async def _set_status(self, uuid: str, location: Location, status: Literal["active", "pending"]) -> None:
         images = self._images
         request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=self._limits.registry_wait_max_s)
         with images.store.transaction() as txn:
             image = images.find(txn, request.who, uuid)
             if "prefetched" not in location:
                 images.check_changeable(txn, image)  # the policy is for clients
-            now = next((at for at in image["locations"] if at["key"] == location["key"]), None)
-            if now is None or now["status"] == status:
+            current = next((other for other in image["locations"] if other["key"] == location["key"]), None)
+            if current is None or current["status"] == status:
                 return
-            changed: Location = {**now, "status": status, "sha512": now["sha512"] or sha512_of(image)}
+            changed: Location = {**current, "status": status, "sha512": current["sha512"] or sha512_of(image)}
             position = images.append_update(txn, request, image, Changes(), add_locations=[changed], conditional=False)
         await images.settle(image, position, request)
 
@@ -417,7 +438,7 @@ class LostData:
         read = self._images.store.read()
         key = location["key"]
         image = self._images.catalogue.get(read, uuid)
-        if image is not None and all(at["key"] != key for at in image["locations"]):
+        if image is not None and all(location["key"] != key for location in image["locations"]):
             return True  # replaced since
         sha512 = location["sha512"] or (sha512_of(image) if image else None) or owners.measured(read, key)
         if image is None or sha512 is None or location["size"] is None or is_borrowed(key):
@@ -446,8 +467,8 @@ class LostData:
             return False
         is_damaged = owners.is_damaged(images.store.read(), key)
         if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else the data have reappeared
-            having = {at["zone"] for at in image["locations"] if at["status"] == "active"}
-            caches = [Source(zone, key) for zone in self._zones.with_endpoints() if zone not in having]
+            zones_with_copy = {location["zone"] for location in image["locations"] if location["status"] == "active"}
+            caches = [Source(zone, key) for zone in self._zones.with_endpoints() if zone not in zones_with_copy]
             if own.deduplicates(store) and sha512_of(image):
                 if not images.is_connected or has_copy(image, own.zone, store):
                     return False
@@ -460,11 +481,11 @@ class LostData:
                 owners.note_checked(txn, key, lost["sha512"], is_damaged=False)
                 if manifests.get(txn, key) is not None:
                     manifests.delete(txn, store, key)
-            now = images.catalogue.get(images.store.read(), uuid)
-            if now is None or all(at["key"] != key for at in now["locations"]):  # deleted meanwhile
+            current = images.catalogue.get(images.store.read(), uuid)
+            if current is None or all(location["key"] != key for location in current["locations"]):  # deleted meanwhile
                 await own.delete(store, key)
                 return False
-        await self._tell([(uuid, lost)], "active")
+        await self._report_status([(uuid, lost)], "active")
         return True
 
 

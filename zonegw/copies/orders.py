@@ -14,7 +14,7 @@ import orjson
 from zonegw.copies.copier import Copier
 from zonegw.copies.remote_uploads import RemoteUploads
 
-_SIGN_OF_LIFE_S = 1.0
+_KEEP_ALIVE_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Orders:
         accept = partial(self.uploads.accept, zone, uuid, key, store=store)
         work = asyncio.create_task(self.copier.fetch_for(zone, uuid, store, accept))
         try:
-            while not (await asyncio.wait([work], timeout=_SIGN_OF_LIFE_S))[0]:
+            while not (await asyncio.wait([work], timeout=_KEEP_ALIVE_S))[0]:
                 yield b" "
             yield orjson.dumps(work.result())
         finally:

@@ -44,13 +44,13 @@ class Pins:
         location.
         """
         known = self._cached.get(image["uuid"])
-        zones = [at["zone"] for at in image["locations"]]
+        zones = [location["zone"] for location in image["locations"]]
         if known is None:
             return False
         if known.asked or self._is_orphaned(known):
             return True
-        is_far = bool(zones) and self._zone not in zones and image["status"] == "active"
-        return is_far and known.pinned is not None and not self._cache.has(image["locations"])
+        is_remote = bool(zones) and self._zone not in zones and image["status"] == "active"
+        return is_remote and known.pinned is not None and not self._cache.has(image["locations"])
 
     def _is_orphaned(self, known: CachedImage) -> bool:
         """Return whether the data are cached under a key that is no longer a location of their image."""
@@ -73,18 +73,22 @@ class Pins:
                 if self._catalogue.registered(read, uuid) is None and self._catalogue.is_used(read, uuid):
                     self._cache.forget(uuid, [])
                 elif (image := self._catalogue.get(read, uuid)) is not None:
-                    self._settle(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
+                    self._reconcile_entry(known, image, Target(Place.PIN) if uuid in predecessors else target_of(image))
                     if self.is_due(image):
                         due.append(uuid)
                 elif known.pinned == POLICY:
                     self._cache.unpin(uuid)
         return due
 
-    def _settle(self, known: CachedImage, image: Image, target: Target | Why) -> None:
+    def _reconcile_entry(self, known: CachedImage, image: Image, target: Target | Why) -> None:
         is_stored = self._predecessors.is_stored(self._store.read(), image)
         if known.key is not None and self._is_orphaned(known):
             is_same = image["size"] == known.size and sha512_of(image) in (None, known.sha512)
-            keys = [at["key"] for at in image["locations"] if at["status"] == "active" and is_plain_key(at["key"])]
+            keys = [
+                location["key"]
+                for location in image["locations"]
+                if location["status"] == "active" and is_plain_key(location["key"])
+            ]
             if known.pinned is None or is_stored or not is_same:
                 self._cache.evict(known.key)
             elif keys:
@@ -92,11 +96,11 @@ class Pins:
             else:
                 return  # `rescue` will copy the data into a store
         if isinstance(target, Target) and target.is_store:
-            self._hand_over(known, is_stored=is_stored)
+            self._evict_once_stored(known, is_stored=is_stored)
         elif known.pinned == POLICY and not (isinstance(target, Target) and target.place is Place.PIN):
             self._cache.unpin(known.uuid)
 
-    def _hand_over(self, known: CachedImage, *, is_stored: bool) -> None:
+    def _evict_once_stored(self, known: CachedImage, *, is_stored: bool) -> None:
         """Evict pinned data from the cache soon after they were copied into a data store.
 
         Data that an operator pinned after the copy existed stay, because they may be meant to repair it.
@@ -138,11 +142,11 @@ class Pins:
         """
         pinned = [known for known in map(self._cached.get, superseded) if known and known.pinned == POLICY]
         pinned = [known for known in pinned if not self._is_orphaned(known)]
-        lack = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes
-        if lack > sum(known.size for known in pinned):
+        missing_bytes = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes
+        if missing_bytes > sum(known.size for known in pinned):
             return
         for known in pinned:
-            if lack > 0:
+            if missing_bytes > 0:
                 known.prefetched = False
-                lack -= known.size
+                missing_bytes -= known.size
                 self._cache.unpin(known.uuid)

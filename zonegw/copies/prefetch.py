@@ -89,7 +89,7 @@ class Prefetch:
         self._replaced: dict[str, int] = {}
         self.builds: dict[str, Build] | None = None
         link.on_link_change(lambda _is_up: self._retry("unreachable", "failed"))
-        link.on_position(self._heard)
+        link.on_position(self._on_position)
 
     @property
     def failed(self) -> int:
@@ -154,7 +154,7 @@ class Prefetch:
     def _level_now(self) -> int:
         return self._link.level or level.in_force(self._store.committed())
 
-    def _heard(self, _position: Position, _age_s: float) -> None:
+    def _on_position(self, _position: Position, _age_s: float) -> None:
         settings = (self._link.level, holds_public(self._config, self._store.committed()))
         if self._settings != settings:
             self._settings = settings
@@ -181,7 +181,7 @@ class Prefetch:
     def _due_target(self, image: Image) -> Target | None:
         """Return where this gateway still has to prefetch the image's data to, or None if there is nothing to do."""
         target = self.target(image)
-        places = {(at["zone"], at["store"]) for at in image["locations"]}
+        places = {(location["zone"], location["store"]) for location in image["locations"]}
         zones = {zone for zone, _ in places}
         if not isinstance(target, Target) or image["status"] != "active" or not zones - {self._zone}:
             return None
@@ -201,8 +201,12 @@ class Prefetch:
         """
         target = self.target(image)
         own = prefetched.in_zone(image, self._zone)
-        here = (at for at in image["locations"] if at["zone"] == self._zone and prefetched.is_permanent(image, at))
-        return isinstance(target, Target) and not (own and any(at["store"] == own["store"] for at in here))
+        here = (
+            location
+            for location in image["locations"]
+            if location["zone"] == self._zone and prefetched.is_permanent(image, location)
+        )
+        return isinstance(target, Target) and not (own and any(location["store"] == own["store"] for location in here))
 
     def _is_wanted(self, image: Image) -> bool:
         return self._pins.is_due(image) or self._due_target(image) is not None
@@ -213,7 +217,7 @@ class Prefetch:
         """Scan the catalogue and fetch the wanted images, until cancelled."""
         self._running.clear()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._store.writer(self._find))
+            group.create_task(self._store.writer(self._scan_periodically))
             if self._store.is_writable:
                 group.create_task(self._store.writer(self.spare.run, self._wants_copy))
             while True:
@@ -225,22 +229,22 @@ class Prefetch:
                     self.scan()
                 while due := self._next():
                     self._running.add(due)
-                    group.create_task(self._store.writer(self._work, copier, due))
+                    group.create_task(self._store.writer(self._attempt_fetch, copier, due))
                 await _wait(self._wake, min(self._limits.prefetch_retry_min_s, 0.5) if self._attempts else None)
 
-    async def _find(self) -> None:
+    async def _scan_periodically(self) -> None:
         while True:
             self._scan_due.clear()
             began = time.thread_time()
-            await self._find_all()
+            await self._scan_once()
             self._wake.set()
             pause_s = (time.thread_time() - began) / _SCAN_SHARE
             await asyncio.sleep(min(max(_PAUSE_MIN_S, pause_s), _RETRY_MAX_S))
             await _wait(self._scan_due, self._limits.prefetch_scan_s)
 
-    async def _find_all(self) -> None:
+    async def _scan_once(self) -> None:
         self._cache.drop_useless_parts()
-        found = {build.uuid: build for build in builds.ranked(await self._builds())}
+        found = {build.uuid: build for build in builds.ranked(await self._read_builds())}
         rollouts = self._predecessors.rollouts(self._store.read())
         needed = {rollout.predecessor.row["uuid"]: rollout for rollout in rollouts if rollout.needs_predecessor}
         self._replaced = {
@@ -265,7 +269,7 @@ class Prefetch:
         backoff = Backoff(limits.prefetch_retry_min_s, min(_RETRY_MAX_S, limits.prefetch_scan_s))
         return _Attempt(backoff, time.monotonic() + delay_s)
 
-    async def _builds(self) -> list[Build]:
+    async def _read_builds(self) -> list[Build]:
         """Return a summary of the public images, and of other images that the prefetch rule covers, newest first.
 
         Rows are read in bounded batches, so that clients are served in between.
@@ -299,8 +303,10 @@ class Prefetch:
         if withdrawals.has(read, uuid):
             lack = "withdrawn"
         elif not self._predecessors.holds(read, image):
-            is_lost = not any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"])
-            needs_repair = any(at["zone"] == self._zone for at in image["locations"])
+            is_lost = not any(
+                location["zone"] != self._zone and location["status"] == "active" for location in image["locations"]
+            )
+            needs_repair = any(location["zone"] == self._zone for location in image["locations"])
             is_coming = is_due or self._zone in replicas.of(image)
             if is_lost:
                 lack = "lost"
@@ -348,29 +354,29 @@ class Prefetch:
                 return uuid
         return None
 
-    async def _work(self, copier: Copier, uuid: str) -> None:
+    async def _attempt_fetch(self, copier: Copier, uuid: str) -> None:
         attempt = self._attempts.get(uuid) or self._first_attempt(uuid)
         attempt.due_at = float("inf")
         try:
             with skipped(f"image {uuid}"):
                 if image := self._catalogue.get(self._store.read(), uuid):
-                    await self._bring(copier, image, attempt)
+                    await self._fetch(copier, image, attempt)
             self._cached.ask_no_longer(uuid)
             self.scan()
         except (GatewayError, OSError) as error:
-            is_passing = isinstance(error, Unavailable | OutcomeUnknown | OSError) or self._is_superseded(uuid)
+            is_transient = isinstance(error, Unavailable | OutcomeUnknown | OSError) or self._is_superseded(uuid)
             why: Why = "unreachable" if isinstance(error, ZoneDown) else "failed"
             attempt.why = "no_space" if isinstance(error, StorageFull) else why
             if attempt.error != str(error):
-                say = logger.info if is_passing else logger.warning
-                say("image %s can't be prefetched now, will retry: %s", uuid, error)
+                log = logger.info if is_transient else logger.warning
+                log("image %s can't be prefetched now, will retry: %s", uuid, error)
             attempt.error = str(error)
         finally:
             attempt.due_at = min(attempt.due_at, time.monotonic() + attempt.backoff.next_s())
             self._running.discard(uuid)
             self._wake.set()
 
-    async def _bring(self, copier: Copier, image: Image, attempt: _Attempt) -> None:
+    async def _fetch(self, copier: Copier, image: Image, attempt: _Attempt) -> None:
         uuid = image["uuid"]
         size = image["size"]
         target = self._due_target(image)

@@ -45,7 +45,7 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 _FULL = "too much data of your zone here belong to no image yet: try again when they are registered"
-_ADD_UP_S = 1.0
+_RECOUNT_S = 1.0
 _HOUR_US = 3_600_000_000
 
 
@@ -93,7 +93,7 @@ class RemoteUploads:
         self._arriving: Counter[str] = Counter()
         self._unowned: Counter[str] = Counter()
         self._uploads: Counter[str] = Counter()
-        self._added_up_at = float("-inf")
+        self._recounted_at = float("-inf")
         self._next = b""
 
     def handlers(self) -> Handlers:
@@ -108,16 +108,16 @@ class RemoteUploads:
         """
         if not _is_uuid(uuid):
             raise BadRequest("the request does not name the image that the data are of")
-        into = self._own.chosen(store)
-        names = [key, f"{key}.manifest"] if self._own.may_have_manifests(into.name) else [key]
-        if any([await into.size(name) is not None for name in names]):
+        target = self._own.chosen(store)
+        names = [key, f"{key}.manifest"] if self._own.may_have_manifests(target.name) else [key]
+        if any([await target.size(name) is not None for name in names]):
             raise Conflict("there are data under this key already")
         arrived: Counter[str] = Counter()
         async with self._ingest.arrival(key) as arrival:
-            room = (await arrival.begin(BeginDeposit(arrival.ticket, zone, uuid, into.name))).allowance
-            assert room is not None
+            allowance = (await arrival.begin(BeginDeposit(arrival.ticket, zone, uuid, target.name))).allowance
+            assert allowance is not None
             try:
-                placed = await arrival.write(self._bounded(zone, body, room.size, arrived), f"zone {zone}")
+                placed = await arrival.write(self._bounded(zone, body, allowance.size, arrived), f"zone {zone}")
                 await arrival.finish(FinishDeposit(arrival.ticket, placed))
             finally:
                 self._arriving -= arrived
@@ -126,15 +126,15 @@ class RemoteUploads:
     async def _begin(self, step: BeginDeposit) -> Grant:
         zone = step.zone
         target = (self._own.zone, step.store)
-        self._add_up()
-        if self._room(zone) <= 0 or self._uploads[zone] >= self._limits.remote_uploads_max:
+        self._recount()
+        if self._remaining_bytes(zone) <= 0 or self._uploads[zone] >= self._limits.remote_uploads_max:
             raise self._full(zone)
         self.settle()
         row: UploadRow = {"uuid": step.uuid, "from": zone, "since_us": self._catalogue.now_us()}
         with self._store.transaction(grows=True) as txn:
             self._arrivals.take_back(txn, step.ticket)
             self._arrivals.begin(txn, step.ticket, target, row)
-        return Grant(target, {"uuid": step.uuid}, Allowance(self._room(zone), _FULL))
+        return Grant(target, {"uuid": step.uuid}, Allowance(self._remaining_bytes(zone), _FULL))
 
     async def _finish(self, step: FinishDeposit) -> None:
         key = step.ticket.key
@@ -143,46 +143,46 @@ class RemoteUploads:
             with self._store.transaction() as txn:
                 row = self._arrivals.finish(txn, step.ticket)
                 owners.record(txn, row["uuid"], [step.placed])  # also of withdrawn data: they are here for a while
-                has_room = size <= self._room(row["from"])  # other gateways may have used it
-                if has_room and key not in self._withdrawn:
+                fits = size <= self._remaining_bytes(row["from"])  # other gateways may have used it
+                if fits and key not in self._withdrawn:
                     deposits.hold(txn, key, row, size)
                     self._unowned[row["from"]] += size
                     self._uploads[row["from"]] += 1
                 else:
                     self._garbage.add(txn, key, row["store"])
-            if not has_room:
+            if not fits:
                 raise self._full(row["from"])
         if owners.owner(self._store.read(), key) is None:
             raise Conflict("the sender has withdrawn these data")
 
-    def _add_up(self) -> None:
+    def _recount(self) -> None:
         """Recount, for each sending zone, the uploads that no image owns and their bytes.
 
-        That takes tens of milliseconds for thousands of uploads, so it is done at most once per `_ADD_UP_S`.
+        That takes tens of milliseconds for thousands of uploads, so it is done at most once per `_RECOUNT_S`.
         """
-        if time.monotonic() - self._added_up_at < _ADD_UP_S:
+        if time.monotonic() - self._recounted_at < _RECOUNT_S:
             return
         read = self._store.read()
         self._unowned.clear()
         self._uploads.clear()
         for key, packed in read.scan("deposits"):
             row = unpack(packed)
-            if row.get("number") is None and not self._owned(read, row, key.decode()):
+            if row.get("number") is None and not self._is_owned(read, row, key.decode()):
                 self._unowned[row["from"]] += int(row.get("size", 0))
                 self._uploads[row["from"]] += 1
-        self._added_up_at = time.monotonic()
+        self._recounted_at = time.monotonic()
 
-    def _room(self, zone: str) -> int:
+    def _remaining_bytes(self, zone: str) -> int:
         """Return how many more bytes `zone` may upload here before it must register some of them."""
         return self._limits.remote_uploads_max_bytes - self._unowned[zone]
 
     async def _bounded(
-        self, zone: str, body: AsyncIterator[bytes], room: int, arrived: Counter[str]
+        self, zone: str, body: AsyncIterator[bytes], max_bytes: int, arrived: Counter[str]
     ) -> AsyncIterator[bytes]:
         async for piece in body:
             for count in (arrived, self._arriving):
                 count[zone] += len(piece)
-            if self._arriving[zone] > room:
+            if self._arriving[zone] > max_bytes:
                 raise self._full(zone)
             yield piece
 
@@ -210,22 +210,22 @@ class RemoteUploads:
             for key in keys:
                 with self._quarantine.row("deposits", key.encode()):
                     uuids[key] = str(UUID(self._store.read().row("deposits", key.encode())["uuid"]))
-            answers = await self._registry.standings([{"uuid": uuid} for uuid in uuids.values()]) if uuids else []
-            for key, answer in zip(uuids, answers, strict=True):
+            responses = await self._registry.standings([{"uuid": uuid} for uuid in uuids.values()]) if uuids else []
+            for key, response in zip(uuids, responses, strict=True):
                 with self._quarantine.row("deposits", key.encode()), self._store.transaction() as txn:
-                    self._compare(txn, key, found.get(key), answer)
+                    self._compare(txn, key, found.get(key), response)
             after = rows[-1][0] + b"\x00"
 
-    def _compare(self, txn: Txn, key: str, image: DataOwner | None, answer: CopyStanding) -> None:
+    def _compare(self, txn: Txn, key: str, image: DataOwner | None, response: CopyStanding) -> None:
         row = txn.row("deposits", key.encode())
         if row is None:
             return
         if image is not None and (image["zone"], image["placed_by"]) == (self._own.zone, row["from"]):
-            changed = row | {"number": image["number"], "gone_us": None, "epoch": answer.get("epoch")}
+            changed = row | {"number": image["number"], "gone_us": None, "epoch": response.get("epoch")}
         elif row.get("number") is not None:
             # Within one epoch, only a removal takes a location from a live image.
-            is_removed = answer["standing"] == "live" and answer.get("epoch") == (row.get("epoch") or 1)
-            if not is_removed and retention.reasons(retention.Evidence(answer["standing"])):
+            is_removed = response["standing"] == "live" and response.get("epoch") == (row.get("epoch") or 1)
+            if not is_removed and retention.reasons(retention.Evidence(response["standing"])):
                 return
             changed = row | {"gone_us": row["gone_us"] or self._catalogue.now_us()}
         else:
@@ -244,10 +244,10 @@ class RemoteUploads:
         with self._store.transaction() as txn:
             row = txn.row("deposits", key.encode())
             if row is None:
-                raise self._missing(txn, key)
+                raise self._missing_upload_error(txn, key)
             if row["from"] != zone:
                 raise Forbidden("another zone put these data here")
-            if self._owned(txn, row, key) or owners.owner(txn, key) not in (None, row["uuid"]):
+            if self._is_owned(txn, row, key) or owners.owner(txn, key) not in (None, row["uuid"]):
                 raise Conflict("an image owns these data")
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), placed_by=zone)
         self._garbage.note_withdrawn([key])  # the sender has already checked with the registry
@@ -256,7 +256,7 @@ class RemoteUploads:
         """Wait until the disk has what was written so far."""
         await self._store.durable()
 
-    def _missing(self, txn: Txn, key: str) -> GatewayError:
+    def _missing_upload_error(self, txn: Txn, key: str) -> GatewayError:
         """Return the error for the withdrawal of a key that has no completed upload.
 
         A withdrawal may arrive before its data. So an unknown key is remembered, and its data are refused when they
@@ -276,14 +276,14 @@ class RemoteUploads:
         self._next = keys[-1] + b"\x00" if len(keys) == batch else b""
         for key in keys:
             with self._quarantine.row("deposits", key), self._store.transaction() as txn:
-                if self._owned(txn, txn.row("deposits", key), key.decode()):
+                if self._is_owned(txn, txn.row("deposits", key), key.decode()):
                     deposits.settle(txn, key.decode())
 
-    def _owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
+    def _is_owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
         image = self._catalogue.get(txn, deposit["uuid"])
         locations = [*(image["locations"] if image else ()), *self._catalogue.data_locations(txn, deposit["uuid"])]
-        here = [at for at in locations if (at["zone"], at["key"]) == (self._own.zone, key)]
-        return any(owners.describes(txn, at, deposit) for at in here)
+        here = [location for location in locations if (location["zone"], location["key"]) == (self._own.zone, key)]
+        return any(owners.describes(txn, location, deposit) for location in here)
 
 
 def _is_uuid(text: str) -> bool:

@@ -28,13 +28,13 @@ from zonegw.sync.uplink import Uplink
 # The total matches the copier's limit. A source that stops responding holds its slots for minutes, so it gets only
 # half.
 _RUNNING_MAX = 8
-_OF_SOURCE_MAX = 4
+_PER_SOURCE_MAX = 4
 # How many series with new images are remembered for each source. The next round finds the others.
 _FRESH_MAX = 1024
 _RETRY_MAX_S = 60.0
 # A large backlog whose copies fail immediately must not use up the CPU.
 _FAILURE_PAUSE_S = 0.1
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _SEARCHED = b"replicas.searched"
 
 
@@ -60,7 +60,7 @@ class _Source:
         """
         is_due = self.round_at <= time.monotonic()
         is_paused = self.is_down and (self.running or not (is_due or self.round_at == inf))
-        if is_paused or len(self.running) >= _OF_SOURCE_MAX:
+        if is_paused or len(self.running) >= _PER_SOURCE_MAX:
             return None
         if self.visited is None and not is_due:
             return self._next_fresh()
@@ -136,7 +136,7 @@ class Replicator:
                 while self._link.up and (found := self._next()):
                     tasks.create_task(self._store.writer(self._copy_series, copier, bounds, *found))
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_LOOK_S if self._sources else None):
+                    async with asyncio.timeout(_POLL_S if self._sources else None):
                         await self._wake.wait()
 
     def _next(self) -> tuple[_Source, bytes] | None:

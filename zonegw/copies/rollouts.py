@@ -79,7 +79,11 @@ class Rollouts:
         """
         if not self._link.up or self._is_coming(successor["uuid"]):
             return True
-        zones = [at["zone"] for at in successor["locations"] if at["zone"] and at["status"] == "active"]
+        zones = [
+            location["zone"]
+            for location in successor["locations"]
+            if location["zone"] and location["status"] == "active"
+        ]
         for zone in zones[:_PROBED_MAX]:
             if zone not in self._probes or time.monotonic() > self._probes[zone][1] + _PROBE_S:
                 self._probes[zone] = await self._client.reaches(zone), time.monotonic()

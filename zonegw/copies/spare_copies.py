@@ -77,7 +77,7 @@ class SpareCopies:
         # The last write for which space was freed, and when.
         self._giving_way = asyncio.Lock()
         self._served = ("", -_FREEING_S)
-        self._own.on_lack(self._ask_for_space)
+        self._own.on_lack(self._request_space)
         link.on_link_change(lambda _is_up: self._wake.set())
 
     def note_scan(self, order: list[str], superseded: list[str], predecessors: Collection[str]) -> None:
@@ -99,11 +99,11 @@ class SpareCopies:
         found = []
         for uuid in prefetched.uuids(read) if uuids is None else uuids:
             with skipped(f"the prefetched copy of image {uuid}"):
-                if (at := prefetched.location(read, uuid)) and (stores is None or at["store"] in stores):
+                if (location := prefetched.location(read, uuid)) and (stores is None or location["store"] in stores):
                     trashed = self._ledger.trash.get(read, uuid)
                     image = self._catalogue.get(read, uuid) or (trashed["image"] if trashed else None)
                     if image:
-                        found.append(_Copy(image, at, trash.stored_bytes(read, at)))
+                        found.append(_Copy(image, location, trash.stored_bytes(read, location)))
         return found
 
     # Admission.
@@ -125,11 +125,13 @@ class SpareCopies:
             raise StorageFull(f"an upload needs the space in store {name}")
         self._coming[uuid] = name, size, copier
         try:
-            lack = self._excess(name, replaced)
+            missing_bytes = self._excess(name, replaced)
             if uuid in self._superseded:
-                is_admitted = max(lack, self._superseded_excess() + size) <= 0
+                is_admitted = max(missing_bytes, self._superseded_excess() + size) <= 0
             else:
-                is_admitted = lack <= 0 or await self._release(self._copies(self._superseded, [name]), lack)
+                is_admitted = missing_bytes <= 0 or await self._evict(
+                    self._copies(self._superseded, [name]), missing_bytes
+                )
             if not is_admitted:
                 bound = "half of the available space" if has_files else "limits.data_pinned_max_bytes"
                 raise StorageFull(f"public images would take more than {bound} in store {name}")
@@ -154,7 +156,7 @@ class SpareCopies:
 
     # Giving up space.
 
-    async def _ask_for_space(self, stores: list[str], size: int, key: str) -> bool:
+    async def _request_space(self, stores: list[str], size: int, key: str) -> bool:
         """Request that the leader evict prefetched copies for the write of `key`, and return whether it is freeing
         space.
 
@@ -185,17 +187,17 @@ class SpareCopies:
         if step.size > sum(copy.stored_bytes for copy in copies) + sum(size for _, size, _ in coming.values()):
             return False
         stopped = [await copier.interrupt(uuid) for uuid, (_, _, copier) in coming.items()]
-        return any(stopped) or await self._release(copies, step.size, for_upload=True)
+        return any(stopped) or await self._evict(copies, step.size, for_upload=True)
 
-    async def _release(self, copies: list[_Copy], size: int, *, for_upload: bool = False, partly: bool = False) -> bool:
+    async def _evict(self, copies: list[_Copy], size: int, *, for_upload: bool = False, partly: bool = False) -> bool:
         """Evict prefetched `copies`, in order, until `size` bytes are freed.
 
         If that much can't be freed, evict nothing and return False, unless `partly` is set. A copy is evicted only if a
         zone with a permanent copy responds, because it could otherwise be the only one left.
         """
         zones = sorted({zone for copy in copies for zone in self._originals(copy.image)})
-        answers = await asyncio.gather(*map(self._reaches, zones))
-        zones = [zone for zone, answer in zip(zones, answers, strict=True) if answer]
+        reachable = await asyncio.gather(*map(self._reaches, zones))
+        zones = [zone for zone, is_reachable in zip(zones, reachable, strict=True) if is_reachable]
         chosen = []
         for copy in self._copies(copy.image["uuid"] for copy in copies):
             is_spare = not self._originals(copy.image).isdisjoint(zones)
@@ -226,7 +228,11 @@ class SpareCopies:
             return set()
         if zone in (image["home_zone"], *replicas.of(image)) or unregistered.row_of(self._store.read(), image["uuid"]):
             return set()
-        return {at["zone"] for at in image["locations"] if at["zone"] and prefetched.is_permanent(image, at)}
+        return {
+            location["zone"]
+            for location in image["locations"]
+            if location["zone"] and prefetched.is_permanent(image, location)
+        }
 
     # Background.
 
@@ -254,10 +260,10 @@ class SpareCopies:
         self._store.note_spare(sum(copy.stored_bytes for copy in copies if copy.location["store"] in beside))
         live = (copy for copy in copies if not self._ledger.trash.get(read, copy.image["uuid"]))
         if unwanted := [copy for copy in live if not is_wanted(copy.image)]:
-            await self._release(unwanted, 1 + sum(copy.stored_bytes for copy in unwanted), partly=True)
+            await self._evict(unwanted, 1 + sum(copy.stored_bytes for copy in unwanted), partly=True)
         for name in filter(self._own.has, {copy.location["store"] for copy in copies}):
             if not self._coming and (excess := max(self._excess(name), self._superseded_excess())) > 0:
-                await self._release(self._copies(self._superseded, [name]), excess, partly=True)
+                await self._evict(self._copies(self._superseded, [name]), excess, partly=True)
 
     async def _register_all(self) -> None:
         for uuid in list(prefetched.uuids(self._store.read())):
@@ -275,7 +281,7 @@ class SpareCopies:
         if row is None or image is None or not self._link.up or self._link.level < public_images.LEVEL:
             return
         own = prefetched.in_zone(image, self._own.zone)
-        if own == row["registered"] or (row["registered"] is None and not self._has_place(image)):
+        if own == row["registered"] or (row["registered"] is None and not self._should_register(image)):
             return
         state = (own, image["version"], self._catalogue.epoch(read))
         if self._sent.get(uuid) != state:
@@ -285,7 +291,9 @@ class SpareCopies:
                 logger.info("the registry has not recorded the prefetched copy of image %s: %s", uuid, error)
             self._sent[uuid] = state
 
-    def _has_place(self, image: Image) -> bool:
-        others = [at for at in image["locations"] if at["zone"] != self._own.zone]
-        is_needed = sum(at["status"] == "active" for at in others) < _COPIES_MIN or self._own.zone in replicas.of(image)
+    def _should_register(self, image: Image) -> bool:
+        others = [location for location in image["locations"] if location["zone"] != self._own.zone]
+        is_needed = sum(
+            location["status"] == "active" for location in others
+        ) < _COPIES_MIN or self._own.zone in replicas.of(image)
         return is_needed or (len(others) < public_images.LOCATIONS_MAX and image["uuid"] not in self._superseded)

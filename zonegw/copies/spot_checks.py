@@ -22,12 +22,12 @@ from zonegw.records import Image, Location, TrashRow
 
 # Object stores bill requests. A check probes one sample of each group and a few last copies, with up to six requests
 # each.
-_LOOKS_PER_RETRY = 6
+_CHECKS_PER_RETRY = 6
 _LAST_COPIES_AT_ONCE = 2
-_LOOK_MIN_S = 0.1
+_INTERVAL_MIN_S = 0.1
 # How many rows of the ledger's `owners` table a check reads to find its next samples. They take a few milliseconds.
 _ROWS_AT_ONCE = 128
-_REST_S = 0.01
+_PAUSE_S = 0.01
 _SAMPLES_MAX = 8
 
 Key = TypeVar("Key")
@@ -69,45 +69,53 @@ class SpotChecks:
     def note(self, image: Image) -> None:
         """Add the image's copies in this zone to the samples that the spot checks probe."""
         is_foreign = image["home_zone"] != self._own.zone or self._own.zone in replicas.of(image)
-        for at in self._active(image):
-            sample = (image["uuid"], at["key"])
-            samples = self._samples[at["store"], is_foreign]
+        for location in self._active(image):
+            sample = (image["uuid"], location["key"])
+            samples = self._samples[location["store"], is_foreign]
             if sample not in samples:
                 samples.appendleft(sample)
 
     def _active(self, image: Image) -> list[Location]:
-        here = (at for at in image["locations"] if (at["zone"], at["status"]) == (self._own.zone, "active"))
-        return [at for at in here if is_valid(at["key"]) and owners.owns(self._store.committed(), image, at)]
+        here = (
+            location
+            for location in image["locations"]
+            if (location["zone"], location["status"]) == (self._own.zone, "active")
+        )
+        return [
+            location
+            for location in here
+            if is_valid(location["key"]) and owners.owns(self._store.committed(), image, location)
+        ]
 
     async def run_stores(self) -> None:
         """Probe sample copies in each data store periodically, and update `stores`. Runs until cancelled."""
         while self._catalogue.position(self._store.committed()) is None:  # noqa: ASYNC110
             await asyncio.sleep(self._store.limits.retry_delay_max_s)
         await self._collect_all()
-        async for found in self._lasting(self._look_at_stores):
+        async for found in self._repeated_failures(self._check_stores):
             self.stores = found
             self._collect()
 
     async def run_last_copies(self) -> None:
         """Probe the last copies in the trash periodically, and update `kept`. Runs until cancelled."""
-        async for found in self._lasting(self._look_at_last_copies):
+        async for found in self._repeated_failures(self._check_last_copies):
             self.kept = found
 
-    async def _lasting(self, look: Callable[[], Awaitable[dict[Key, str]]]) -> AsyncIterator[dict[Key, str]]:
-        """Call `look` periodically, and yield the failures that it has reported twice in a row."""
+    async def _repeated_failures(self, check: Callable[[], Awaitable[dict[Key, str]]]) -> AsyncIterator[dict[Key, str]]:
+        """Call `check` periodically, and yield the failures that it has reported twice in a row."""
         before = None
         while True:
-            now = await look()
-            if before is not None or not now:
-                yield {key: why for key, why in now.items() if key in (before or ())}
-            before = now
-            await asyncio.sleep(max(_LOOK_MIN_S, self._store.limits.lost_data_retry_s / _LOOKS_PER_RETRY))
+            failures = await check()
+            if before is not None or not failures:
+                yield {key: why for key, why in failures.items() if key in (before or ())}
+            before = failures
+            await asyncio.sleep(max(_INTERVAL_MIN_S, self._store.limits.lost_data_retry_s / _CHECKS_PER_RETRY))
 
     async def _collect_all(self) -> None:
         """Scan the whole ledger for sample copies, so that even a store with very few copies gets probed."""
         self._after = b""
         while self._collect():  # noqa: ASYNC110
-            await asyncio.sleep(_REST_S)
+            await asyncio.sleep(_PAUSE_S)
 
     def _collect(self) -> bool:
         """Take sample copies from the next batch of ledger rows, whose order is random. Return whether more rows may
@@ -126,22 +134,24 @@ class SpotChecks:
         """Return the sample's location, or None if the registry no longer lists it as an active copy."""
         with skipped(f"image {sample[0]}"):
             image = self._catalogue.registered(self._store.committed(), sample[0])
-            return next((at for at in (self._active(image) if image else ()) if at["key"] == sample[1]), None)
+            return next(
+                (location for location in (self._active(image) if image else ()) if location["key"] == sample[1]), None
+            )
         return None
 
-    async def _look_at_stores(self) -> dict[str, str]:
-        if spent := [group for group in self._samples if self._chosen(group) is None]:
+    async def _check_stores(self) -> dict[str, str]:
+        if spent := [group for group in self._samples if self._choose_sample(group) is None]:
             for group in spent:
                 del self._samples[group]
             await self._collect_all()
         failed = dict[_Group, tuple[_Sample, str]]()
-        silent = dict[str, str]()
+        unresponsive = dict[str, str]()
         for group in list(self._samples):
             self._samples[group].rotate(-1)
-            if (chosen := self._chosen(group)) is None:
+            if (chosen := self._choose_sample(group)) is None:
                 continue
             sample, location = chosen
-            if why := await self._fault(location, silent):
+            if why := await self._probe(location, unresponsive):
                 failed[group] = sample, why
             is_missing = why == MISSING
             was_missing = self._failed.get(group) == (sample, MISSING)
@@ -150,37 +160,37 @@ class SpotChecks:
         self._failed = failed
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
-    def _chosen(self, group: _Group) -> tuple[_Sample, Location] | None:
+    def _choose_sample(self, group: _Group) -> tuple[_Sample, Location] | None:
         """Return the group's sample to probe, with its location: the sample that failed last time, or else the next
         one.
         """
         samples = (*self._failed.get(group, ())[:1], *self._samples[group])
-        return next(((sample, at) for sample in samples if (at := self._location(sample))), None)
+        return next(((sample, location) for sample in samples if (location := self._location(sample))), None)
 
-    async def _look_at_last_copies(self) -> dict[int, str]:
+    async def _check_last_copies(self) -> dict[int, str]:
         """Probe last copies, and return the reason for each unreadable one by image number.
 
         This probes new last copies and a few known ones. It probes all if a result has changed or data were found
         missing.
         """
         copies = dict[int, TrashRow]()
-        silent = dict[str, str]()
+        unresponsive = dict[str, str]()
         after = ""
         while rows := list(islice(self._trash.last_copies(self._store.committed(), after), _ROWS_AT_ONCE)):
             copies |= {number: row for row in rows if (number := row["image"]["number"])}
             after = rows[-1]["image"]["uuid"]
-            await asyncio.sleep(_REST_S)
+            await asyncio.sleep(_PAUSE_S)
         last = self._last = {number: why for number, why in self._last.items() if number in copies}
-        has_news = self._rechecks != self._own.rechecks
+        probes_all = self._rechecks != self._own.rechecks
         self._rechecks = self._own.rechecks
         for place, number in enumerate([*last, *copies.keys() - last.keys()]):
-            if has_news or place < _LAST_COPIES_AT_ONCE or number not in last:
-                faults = [await self._fault(at, silent) for at in copies[number]["locations"]]
+            if probes_all or place < _LAST_COPIES_AT_ONCE or number not in last:
+                faults = [await self._probe(location, unresponsive) for location in copies[number]["locations"]]
                 why = None if None in faults else next(iter(faults), MISSING)
                 previous = last.pop(number, why)
-                has_news |= bool(previous) != bool(why)
+                probes_all |= bool(previous) != bool(why)
                 last[number] = why
-                was_there = any(at["status"] == "active" for at in copies[number]["locations"])
+                was_there = any(location["status"] == "active" for location in copies[number]["locations"])
                 has_changed = why == MISSING if was_there else why is None
                 if has_changed:
                     with self._store.transaction() as txn:
@@ -188,5 +198,5 @@ class SpotChecks:
                         self._trash.request_review(txn)
         return {number: why for number, why in sorted(last.items()) if why}
 
-    async def _fault(self, at: Location, silent: dict[str, str]) -> str | None:
-        return await fault_of(self._own, self._store.committed(), at, silent)
+    async def _probe(self, location: Location, unresponsive: dict[str, str]) -> str | None:
+        return await fault_of(self._own, self._store.committed(), location, unresponsive)

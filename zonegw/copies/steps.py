@@ -81,12 +81,12 @@ class MakePermanent(Step[None]):
 
 
 def in_store(image: Image, zone: str, store: str) -> list[Location]:
-    return [at for at in image["locations"] if (at["zone"], at["store"]) == (zone, store)]
+    return [location for location in image["locations"] if (location["zone"], location["store"]) == (zone, store)]
 
 
 def has_copy(image: Image, zone: str, store: str) -> bool:
     """Return whether the image has an active location in this store of `zone`, so one that is not marked lost."""
-    return any(at["status"] == "active" for at in in_store(image, zone, store))
+    return any(location["status"] == "active" for location in in_store(image, zone, store))
 
 
 def check_copy(image: Image, placed: StoredLocation) -> None:
@@ -115,11 +115,13 @@ class CopySteps:
                 return
             images.check_changeable(txn, image)
             images.quotas.check_size(txn, image["owner"], own["size"] or 0)
-            at = cast("Location", {name: value for name, value in own.items() if name != "prefetched"})
-            position = images.append_update(txn, step.request, image, Changes(), add_locations=[at], conditional=False)
+            location = cast("Location", {name: value for name, value in own.items() if name != "prefetched"})
+            position = images.append_update(
+                txn, step.request, image, Changes(), add_locations=[location], conditional=False
+            )
         await images.settle(image, position)
 
-    def _lacking(self, txn: Txn, uuid: str, store: str, is_prefetched: bool) -> Image:
+    def _image_to_copy(self, txn: Txn, uuid: str, store: str, is_prefetched: bool) -> Image:
         """Return the image after checking that it needs a copy in `store` and can get one now."""
         images = self._images
         image = images.find(txn, _GATEWAY.who, uuid)
@@ -137,7 +139,7 @@ class CopySteps:
         target = self._images.zone, step.store
         with self._store.transaction(grows=True) as txn:
             self._arrivals.take_back(txn, step.ticket)
-            image = self._lacking(txn, step.uuid, step.store, step.is_prefetched)
+            image = self._image_to_copy(txn, step.uuid, step.store, step.is_prefetched)
             if self._arrivals.is_writing(txn, step.uuid, step.store):
                 raise CopyNotNeeded(f"store {step.store} is getting the image already")
             self._arrivals.begin(
@@ -153,11 +155,11 @@ class CopySteps:
             return await images.settle_again(images.find(read, _GATEWAY.who, step.uuid), position, [placed["key"]])
         with self._store.transaction() as txn:
             is_prefetched = self._arrivals.finish(txn, step.ticket).get("is_prefetched", False)
-            image = self._lacking(txn, step.uuid, placed["store"], is_prefetched)
+            image = self._image_to_copy(txn, step.uuid, placed["store"], is_prefetched)
             check_copy(image, placed)  # it may have got its digests since
             if step.request is not None:
                 images.quotas.check_size(txn, image["owner"], placed["size"])
-            lost = [at["key"] for at in in_store(image, images.zone, placed["store"])]
+            lost = [location["key"] for location in in_store(image, images.zone, placed["store"])]
             new: Location = {**placed, "prefetched": True} if is_prefetched else placed
             position = images.append_update(
                 txn,

@@ -40,7 +40,9 @@ async def take(images: Images, step: Adopt) -> Signature | None:
     placed = step.placed
     with images.store.transaction() as txn:
         image = images.writable(txn, request.who, step.uuid, "add_image_location")
-        if there := [at["key"] for at in image["locations"] if _object(at) == _object(placed)]:
+        if existing_keys := [
+            location["key"] for location in image["locations"] if _object(location) == _object(placed)
+        ]:
             pending = images.catalogue.pending_positions(txn, image["uuid"], 0, images.limits.image_writes_max)
             position = max(pending, default=0)
         else:
@@ -54,7 +56,7 @@ async def take(images: Images, step: Adopt) -> Signature | None:
             changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))
             position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)
     if position:
-        await images.settle_again(image, position, there, request)
+        await images.settle_again(image, position, existing_keys, request)
     else:
         await images.store.durable()
     return None

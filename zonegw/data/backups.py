@@ -107,8 +107,12 @@ class Backups:
             registered = self._images.catalogue.registered(read, uuid)
             if not registered or not registered["size"]:
                 image = _as_claimed(image)
-        intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
-        intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
+        intact = [location for location in image["locations"] if not owners.is_damaged(read, location["key"])]
+        intact = [
+            location
+            for location in intact
+            if location["zone"] != self._images.zone or owners.owns(read, image, location)
+        ]
         outward = self._images.projects.outward
         properties = self._images.readable(who, image)["properties"]
         row = row_of(image | {"locations": intact}, properties, shared)

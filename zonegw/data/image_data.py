@@ -45,7 +45,7 @@ class ImageData:
         self._ingest = blobs.ingest
         self._reader = blobs.reader
         self._cache = blobs.cache
-        self._cephs = {store.name: store for store in self._own.remote() if isinstance(store, RbdStore)}
+        self._ceph_stores = {store.name: store for store in self._own.remote() if isinstance(store, RbdStore)}
 
     async def upload(
         self,
@@ -130,8 +130,10 @@ class ImageData:
             raise BadRequest(f"the data of image {uuid} must have that UUID as their name, not {name}")
         if not self._own.is_shared(store) or (size := await chosen.size(name)) is None:
             raise BadRequest(f"store {store} has no object {name} that all gateways of zone {self._own.zone} can read")
-        at = Location(zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active")
-        step = adoption.Adopt(request, uuid, at, self.certificates.is_enabled)
+        location = Location(
+            zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active"
+        )
+        step = adoption.Adopt(request, uuid, location, self.certificates.is_enabled)
         signature = await (adoption.take(self._images, step) if within_write else self._ingest.ask(step))
         if signature is None:
             return
@@ -155,7 +157,7 @@ class ImageData:
         within_write: bool = False,
     ) -> None:
         """Adopt the RBD image that Nova has made of a server's disk. Raises BadRequest, Forbidden, Unavailable."""
-        store, name = await self._in_ceph(url)
+        store, name = await self._resolve_rbd_url(url)
         if not request.who.is_service:
             raise Forbidden("only a service adds a location in Ceph: set send_service_user_token in nova.conf")
         await self.adopt(
@@ -169,7 +171,7 @@ class ImageData:
             tokens=tokens,
         )
 
-    async def _in_ceph(self, url: str) -> tuple[str, str]:
+    async def _resolve_rbd_url(self, url: str) -> tuple[str, str]:
         """Resolve an `rbd://` URL to the name of this zone's Ceph store and the name of the object in it.
 
         Raises BadRequest if no store matches, or DataUnavailable if a store could not be checked.
@@ -177,7 +179,7 @@ class ImageData:
         problem: GatewayError = BadRequest(
             f"zone {self._own.zone} has no store for the cluster and pool of {url!r:.200}: upload the data"
         )
-        for store in self._cephs.values():
+        for store in self._ceph_stores.values():
             try:
                 if name := await store.name_at(url):
                     return store.name, name
@@ -203,7 +205,9 @@ class ImageData:
         if preferred:
             self._images.policy.require("download_from_store", who, image)
             chosen = [self._stores.choose(store) for store in preferred]
-            order = sorted(image["locations"], key=lambda at: (*chosen, store_name(at)).index(store_name(at)))
+            order = sorted(
+                image["locations"], key=lambda location: (*chosen, store_name(location)).index(store_name(location))
+            )
             image = image | {"locations": order}
         return (image, await self._reader.open(image)) if image["locations"] else None
 
@@ -229,7 +233,9 @@ class ImageData:
 
         def writable(txn: Txn) -> Image:
             found = images.find(txn, request.who, uuid)
-            if by_operator and all("prefetched" in at for at in found["locations"] if store_name(at) == store):
+            if by_operator and all(
+                "prefetched" in location for location in found["locations"] if store_name(location) == store
+            ):
                 return found  # also during a partition
             return images.writable(txn, request.who, uuid, "delete_image_location")
 
@@ -241,7 +247,7 @@ class ImageData:
             removed = [location["key"] for location in image["locations"] if store_name(location) == store]
             if not removed:
                 raise NotFound(f"Image {uuid} has no data in store {store!r:.80}")
-            zones = (at["zone"] for at in image["locations"] if at["key"] in removed)
+            zones = (location["zone"] for location in image["locations"] if location["key"] in removed)
             if not by_operator and any(replicas.is_protected(image, zone) for zone in zones):
                 raise Forbidden(
                     f"A replication rule protects the copy in store {store}: only `zonegw data remove` in its zone "
@@ -263,26 +269,32 @@ class ImageData:
 
         This zone's locations come first, starting with Ceph. Those that are marked corrupt are left out.
         """
-        here = sorted(self._sound(image), key=lambda location: location["store"] not in self._cephs)
-        return self._references([*here, *(at for at in image["locations"] if at["zone"] != self._own.zone)])
+        here = sorted(self._intact_locations(image), key=lambda location: location["store"] not in self._ceph_stores)
+        return self._references(
+            [*here, *(location for location in image["locations"] if location["zone"] != self._own.zone)]
+        )
 
     def cloneable(self, who: Identity, image: Image) -> list[dict[str, Any]]:
         """Return the URLs of the image's copies in this zone's Ceph stores, from which Nova and Cinder can clone.
 
         The list is empty unless `who` may download the image, because a clone gives the same access.
         """
-        if not self._cephs or image["status"] != "active":
+        if not self._ceph_stores or image["status"] != "active":
             return []
         if not self._images.policy.allows("download_image", who, image):
             return []
-        return self._references([at for at in self._sound(image) if at["store"] in self._cephs])
+        return self._references(
+            [location for location in self._intact_locations(image) if location["store"] in self._ceph_stores]
+        )
 
-    def _sound(self, image: Image) -> list[Location]:
+    def _intact_locations(self, image: Image) -> list[Location]:
         """Return the image's locations in this zone that aren't marked corrupt. Nova and Cinder clone without a hash
         check.
         """
         read = self._images.store.committed()
-        return [at for at in self._reader.in_this_zone(image) if not owners.is_damaged(read, at["key"])]
+        return [
+            location for location in self._reader.in_this_zone(image) if not owners.is_damaged(read, location["key"])
+        ]
 
     def _references(self, locations: list[Location]) -> list[dict[str, Any]]:
         return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in locations]

@@ -207,7 +207,7 @@ class Inspection:
         self._first_sector = data[:SECTOR_BYTES]
         self._problem = _vmdk_problem(data, is_declared=self._format == "vmdk")
         if not data.startswith(b"vhdxfile"):  # its inspector would read on to the tables
-            self._open = [one for one in self._open if one.NAME != "vhdx"]
+            self._open = [inspector for inspector in self._open if inspector.NAME != "vhdx"]
         end = self._head_bytes(self._first_sector)  # each inspector copies what it is given
         self._take(data[:end].ljust(SECTOR_BYTES, b"\0"))
         if self._open and len(data) > end:
@@ -222,7 +222,7 @@ class Inspection:
             except Exception:  # inspectors may raise anything for arbitrary data
                 self._broken.add(inspector)
                 self._fail(inspector)
-        self._open = [one for one in self._open if one not in self._broken and not one.complete]
+        self._open = [inspector for inspector in self._open if inspector not in self._broken and not inspector.complete]
         if not self._open:
             self._check()
 
@@ -244,7 +244,7 @@ class Inspection:
         self.has_refused_header = self._strict
         if self._problem is not None:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
-        found = {one.NAME: one for one in self._inspectors if _matches(one)}
+        found = {inspector.NAME: inspector for inspector in self._inspectors if _matches(inspector)}
         self.found = set(found)
         if self._is_volume and (nested := self.found & _NOT_RAW_FOR_CINDER):
             raise BadRequest(
@@ -300,10 +300,10 @@ def _vmdk_problem(head: bytes, *, is_declared: bool) -> str | None:
     """
     if head[:4] != b"KDMV":
         has_type = is_declared and b"createtype" in head.partition(b"\0")[0].lower()
-        at = 0
-        while skipped := _SKIPPED_LINES.match(head, at):
-            at = skipped.end()
-        unsafe = has_type or head[:4] == b"COWD" or DESCRIPTOR.match(head, at) is not None
+        offset = 0
+        while skipped := _SKIPPED_LINES.match(head, offset):
+            offset = skipped.end()
+        unsafe = has_type or head[:4] == b"COWD" or DESCRIPTOR.match(head, offset) is not None
     else:
         # Without a capacity, the embedded descriptor counts as one in a file of its own.
         unsafe = not any(head[12:20]) or b"parentfilenamehint" in head[EMBEDDED_DESCRIPTOR].lower()

@@ -25,7 +25,7 @@ from zonegw.stores.hashing import Digest, digested
 logger = logging.getLogger(__name__)
 
 LEVEL = 4
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
 # A periodic search finds data whose hashes the registry has refused, and corrupt data that an operator may have
@@ -75,7 +75,7 @@ class LateHashes:
     async def _admit(self) -> None:
         has_warned = False
         while True:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             level = in_force(self._store.committed()) if self._adopted else 0
             if level >= LEVEL:
                 self._fresh |= self._adopted
@@ -90,7 +90,7 @@ class LateHashes:
         failed: set[str] = set()
         retry_at = 0.0
         while True:
-            await asyncio.sleep(0 if waiting else _LOOK_S)
+            await asyncio.sleep(0 if waiting else _POLL_S)
             if waiting:
                 key = waiting.pop()
                 if not await self._attempt(key, is_backlog=waiting is self._backlog):
@@ -109,12 +109,12 @@ class LateHashes:
         """
         try:
             with skipped(f"the hashes of data {key}"):
-                if (lacking := self._lacking(self._store.read(), key)) is None:
+                if (lacking := self._find_unhashed(self._store.read(), key)) is None:
                     return True
                 age_us = self._images.catalogue.now_us() - lacking[0]["updated_at"]
                 if not is_backlog and (keys.is_borrowed(key) or age_us > _FRESH_US):
                     self._backlog.add(key)
-                elif found := await self._measure(*lacking, is_paced=is_backlog):
+                elif found := await self._compute_hashes(*lacking, is_paced=is_backlog):
                     self._add(key, found)
                     await self._store.durable()
         except (GatewayError, OSError) as error:
@@ -122,19 +122,26 @@ class LateHashes:
             return False
         return True
 
-    def _lacking(self, txn: Txn, key: str) -> tuple[Image, Location] | None:
+    def _find_unhashed(self, txn: Txn, key: str) -> tuple[Image, Location] | None:
         """Return the image and the location of the data with this key if either lacks a hash, and otherwise None."""
         uuid = owners.owner(txn, key)
         image = self._images.catalogue.get(txn, uuid) if uuid else None
         if image is None or image["status"] not in ("active", "deactivated"):
             return None
-        at = next((at for at in image["locations"] if (at["zone"], at["key"]) == (self._own.zone, key)), None)
-        if at is None:
+        location = next(
+            (
+                location
+                for location in image["locations"]
+                if (location["zone"], location["key"]) == (self._own.zone, key)
+            ),
+            None,
+        )
+        if location is None:
             return None
-        has_all_hashes = at["sha512"] and image["checksum"] and image["os_hash_value"]
-        return None if has_all_hashes else (image, at)
+        has_all_hashes = location["sha512"] and image["checksum"] and image["os_hash_value"]
+        return None if has_all_hashes else (image, location)
 
-    async def _measure(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
+    async def _compute_hashes(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
         """Read the data at `location`, and return their hashes by algorithm.
 
         Stops and returns None if the image is deleted meanwhile, because a reader would delay the removal of the data.
@@ -154,14 +161,14 @@ class LateHashes:
                     await self._findings.pace(len(piece))
         return {name: digest.hexdigest() for name, digest in digests.items()}
 
-    def _add(self, key: str, found: dict[str, str]) -> None:
+    def _add(self, key: str, computed: dict[str, str]) -> None:
         with self._store.transaction() as txn:
-            if (lacking := self._lacking(txn, key)) is None:
+            if (lacking := self._find_unhashed(txn, key)) is None:
                 return
             image, location = lacking
-            sha512 = found["sha512"]
+            sha512 = computed["sha512"]
             algorithm, value = hashes.strongest(image) or ("sha512", owners.measured(txn, key) or sha512)
-            is_damaged = found.get(algorithm) != value
+            is_damaged = computed.get(algorithm) != value
             if is_damaged != owners.is_damaged(txn, key):
                 self._own.rechecks += 1
             owners.expect(txn, key, value if algorithm == "sha512" else None)
@@ -169,4 +176,4 @@ class LateHashes:
             if is_damaged:
                 logger.error("data %s lack the %s of image %s; they are withheld", key, algorithm, image["uuid"])
             else:
-                self._images.append_hashes(txn, image, {**location, "md5": found["md5"], "sha512": sha512})
+                self._images.append_hashes(txn, image, {**location, "md5": computed["md5"], "sha512": sha512})

@@ -70,7 +70,7 @@ class StoreNames:
             return name or self.default
         if name == self._own.zone:
             return self.default
-        if self._other(name) is None:
+        if self._remote_target(name) is None:
             raise BadRequest(f"there is no store {name!r:.80}; there are: {', '.join(self.names())}")
         return name
 
@@ -100,12 +100,12 @@ class StoreNames:
         """
         if name in self._own_names:
             return self._own.zone, self._own_names[name]
-        other = self._other(name)
+        other = self._remote_target(name)
         if other is None:
             raise DataUnavailable(f"store {name} no longer exists")
         return other
 
-    def _other(self, name: str) -> Target | None:
+    def _remote_target(self, name: str) -> Target | None:
         """Resolve the API name of another zone's store to (zone, store), or return None if no other zone matches.
 
         Zone names may contain dots, so the longest match wins.
@@ -142,8 +142,8 @@ class StoreNames:
     async def reachable(self) -> dict[str, bool]:
         """Return whether each store is reachable, by name. Results are cached for `store_probe_keep_s`."""
         names = self.names()
-        answers = await asyncio.gather(*(self._reaches(name) for name in names))
-        return dict(zip(names, answers, strict=True))
+        results = await asyncio.gather(*(self._reaches(name) for name in names))
+        return dict(zip(names, results, strict=True))
 
     async def asked(self, names: list[str]) -> bool:
         """Check that at least one of the stores is in this zone or in a reachable zone. Raises DataUnavailable.
@@ -163,12 +163,12 @@ class StoreNames:
         A store of this zone is probed directly. All stores of another zone share one probe of its gateways.
         """
         store = self._store(name)
-        about = name if store is not None else self.target(name)[0]
-        at, answer = self._probed.get(about, (0.0, False))
-        if about not in self._probed or time.monotonic() - at > self._limits.store_probe_keep_s:
-            answer = await (store.reachable() if store is not None else self._others.reaches(about))
-            self._probed[about] = (time.monotonic(), answer)
-        return answer
+        probe_key = name if store is not None else self.target(name)[0]
+        probed_at, is_reachable = self._probed.get(probe_key, (0.0, False))
+        if probe_key not in self._probed or time.monotonic() - probed_at > self._limits.store_probe_keep_s:
+            is_reachable = await (store.reachable() if store is not None else self._others.reaches(probe_key))
+            self._probed[probe_key] = (time.monotonic(), is_reachable)
+        return is_reachable
 
 
 def named(zone: str, store: str) -> str:

@@ -46,27 +46,33 @@ class Undelete:
         undelete.
         """
         locations = self._trashed(self._images.store.read(), uuid)["locations"]
-        if not (self._garbage.has_caught_up() or all(self._garbage.is_unsent(at["key"]) for at in locations)):
+        if not (
+            self._garbage.has_caught_up() or all(self._garbage.is_unsent(location["key"]) for location in locations)
+        ):
             raise Degraded(
                 "the gateway has not reached the registry since it was started: undelete the image after that"
             )
-        found = [at for at in locations if await self._own.find_in(at["store"], at["key"]) is not None]
+        found = [
+            location
+            for location in locations
+            if await self._own.find_in(location["store"], location["key"]) is not None
+        ]
         with self._images.store.transaction(grows=True) as txn:
             trashed = self._trashed(txn, uuid)
             if self._images.catalogue.get(txn, uuid) is not None:
                 raise Conflict(f"image {uuid} exists: the registry was restored to a time before the delete")
-            own = [at for at in found if owners.owns(txn, trashed["image"], at)]
+            own = [location for location in found if owners.owns(txn, trashed["image"], location)]
             if not own:
                 raise Conflict(
                     f"the data of image {uuid} are gone, or another image has them: nothing is left to undelete"
                 )
-            own = [at for at in own if not owners.is_damaged(txn, at["key"])]
+            own = [location for location in own if not owners.is_damaged(txn, location["key"])]
             if not own:
                 raise Conflict(
                     f"the data of image {uuid} are damaged here: undelete it in another zone, or save what is left of "
                     "a deduplicated image with `zonegw data extract`"
                 )
-            image, position = self._create(txn, trashed["image"], [_own(at) for at in own])
+            image, position = self._create(txn, trashed["image"], [_own(location) for location in own])
             number = trashed["image"]["number"]
             self._deletions.confirm(txn, number)
             if number is not None and key_to_delete(image["properties"]):

@@ -217,7 +217,7 @@ class UploadSteps:
         upload = step.upload
         read = self._store.read()
         if (position := self._arrivals.receipt(read, step.ticket.key)) is None:
-            image, position = self._give_or_discard(step)
+            image, position = self._attach_or_discard(step)
             if position:
                 await images.settle(image, position, upload.request)
         elif (found := images.catalogue.get(read, upload.uuid)) is None:
@@ -228,7 +228,7 @@ class UploadSteps:
                 await images.settle_again(image, position, [step.ticket.key], upload.request)
         return dict(images.show_written(upload.request.who, image))
 
-    def _give_or_discard(self, step: FinishUpload) -> tuple[Image, int]:
+    def _attach_or_discard(self, step: FinishUpload) -> tuple[Image, int]:
         """Attach the uploaded data to the image, and return the image and the write's queue position (0 for staged
         data).
 

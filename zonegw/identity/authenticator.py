@@ -47,7 +47,7 @@ class Client:
 
 
 @dataclass(frozen=True, slots=True)
-class _Known:
+class _CachedToken:
     """A validated token in the in-memory cache. `asked_at` is the time of the validation, on the monotonic clock."""
 
     seen: SeenToken
@@ -86,13 +86,13 @@ class Authenticator:
             client = self._keystone.known(token)
         return self._mapped(client) if client and self._projects else client
 
-    async def identify(self, shown: Credentials) -> Client:
+    async def identify(self, credentials: Credentials) -> Client:
         """Authenticate a request, and return its client.
 
         Raises Unauthenticated, Forbidden, or Unavailable if Keystone is needed and can't validate the token.
         """
         try:
-            client = await self._identify(shown)
+            client = await self._identify(credentials)
         except Unauthenticated as error:
             if self._keystone is not None:
                 error.challenge = self._keystone.challenge
@@ -111,12 +111,12 @@ class Authenticator:
             found = self._tokens.find(unquote(token))
         return Client(found) if found else None
 
-    async def _identify(self, shown: Credentials) -> Client:
-        token = shown.token
+    async def _identify(self, credentials: Credentials) -> Client:
+        token = credentials.token
         if token and (client := self._static(token)):
             return client
         if token and self._keystone is not None:
-            return await self._keystone.identify(shown)
+            return await self._keystone.identify(credentials)
         if self._everyone is not None:
             return self._everyone
         raise Unauthenticated("the X-Auth-Token is not valid" if token else "send a token in X-Auth-Token")
@@ -143,87 +143,89 @@ class KeystoneTokens:
         self._clock = clock
         self.keystone = Keystone(config, limits.keystone_requests_max, now_us=now_us, clock=clock)
         self._seen = seen
-        self._known: OrderedDict[str, _Known] = OrderedDict()
+        self._known: OrderedDict[str, _CachedToken] = OrderedDict()
         self._known_max = limits.tokens_cached_max
         self._service_roles = {role.lower() for role in config.service_token_roles}
-        self._asking: dict[tuple[str, bool], asyncio.Task[_Known]] = {}
+        self._validations: dict[tuple[str, bool], asyncio.Task[_CachedToken]] = {}
         self.challenge = f'Keystone uri="{config.url}"'
 
-    def known(self, shown: str) -> Client | None:
+    def known(self, encoded_token: str) -> Client | None:
         """Return the client if its token was validated recently, is project-scoped and has no access rules; else
         None.
         """
-        known = self._fresh(unquote(shown), by_service=False)
+        known = self._fresh(unquote(encoded_token), by_service=False)
         if known is None or known.seen["project"] is None or known.seen["access_rules"] is not None:
             return None
         return known.client
 
-    def _fresh(self, token: str, *, by_service: bool) -> _Known | None:
+    def _fresh(self, token: str, *, by_service: bool) -> _CachedToken | None:
         known = self._known.get(token)
         if known is None or self._clock() - known.asked_at > self._config.token_cache_max_s:
             return None
         return known if self._is_current(known.seen, by_service=by_service) else None
 
-    async def identify(self, shown: Credentials) -> Client:
+    async def identify(self, credentials: Credentials) -> Client:
         """Validate the request's user token and any service token, and return the client.
 
         Raises Unauthenticated, Forbidden or Unavailable.
         """
-        if shown.service_token is None:
-            return await self._permitted(shown, frozenset())
+        if credentials.service_token is None:
+            return await self._identify_user(credentials, frozenset())
         try:
-            service = await self._find(shown.service_token, shown.sender, by_service=False)
-        except Unavailable as away:
+            service = await self._validate(credentials.service_token, credentials.sender, by_service=False)
+        except Unavailable as outage:
             # The user's own token may be good, and known here.
             try:
-                return await self._permitted(shown, frozenset())
+                return await self._identify_user(credentials, frozenset())
             except Unauthenticated:
-                raise away from None
+                raise outage from None
         owner = service.client.identity
-        client = await self._permitted(shown, owner.roles)
+        client = await self._identify_user(credentials, owner.roles)
         sender = Service(owner.user, owner.project, owner.roles, owner.scope)
         return replace(client, identity=replace(client.identity, service=sender))
 
-    async def _permitted(self, shown: Credentials, service_roles: frozenset[str]) -> Client:
+    async def _identify_user(self, credentials: Credentials, service_roles: frozenset[str]) -> Client:
         """Validate the user's token, check its scope and access rules, and return the client.
 
         `service_roles` are the roles of the request's service token, if it has one.
         """
         by_service = not self._service_roles.isdisjoint(service_roles)
-        known = await self._find(shown.token or "", shown.sender, by_service=by_service)
+        known = await self._validate(credentials.token or "", credentials.sender, by_service=by_service)
         if known.seen["project"] is None:
             raise Forbidden("the token is not scoped to a project: request one for the project whose images you use")
         rules = known.seen["access_rules"]
-        if rules is not None and not by_service and not self._permits(rules, shown):
+        if rules is not None and not by_service and not self._permits(rules, credentials):
             raise Unauthenticated("the access rules of the application credential don't permit this request")
         if not by_service:
             return known.client
         return replace(known.client, identity=replace(known.client.identity, service_roles=service_roles))
 
-    async def _find(self, shown: str, sender: str, *, by_service: bool) -> _Known:
+    async def _validate(self, encoded_token: str, sender: str, *, by_service: bool) -> _CachedToken:
         """Validate a token from the cache or with Keystone. With `by_service`, a recently expired token is accepted
         too.
         """
-        token = unquote(shown)
+        token = unquote(encoded_token)
         if (known := self._fresh(token, by_service=by_service)) is not None:
             return known
         if len(token) > _TOKEN_CHARS_MAX or not token.isascii() or not token.isprintable():
             raise Unauthenticated("the X-Auth-Token is not valid")
         # Concurrent requests with the same token share one validation.
-        asking = self._asking.get((token, by_service))
-        if asking is None:
-            asking = self._asking[token, by_service] = asyncio.create_task(self._ask(token, sender, by_service))
-            asking.add_done_callback(lambda _: self._asking.pop((token, by_service)))
-        return await asyncio.shield(asking)
+        validation = self._validations.get((token, by_service))
+        if validation is None:
+            validation = self._validations[token, by_service] = asyncio.create_task(
+                self._validate_online(token, sender, by_service)
+            )
+            validation.add_done_callback(lambda _: self._validations.pop((token, by_service)))
+        return await asyncio.shield(validation)
 
-    async def _ask(self, token: str, sender: str, by_service: bool) -> _Known:
+    async def _validate_online(self, token: str, sender: str, by_service: bool) -> _CachedToken:
         key = sha256(token.encode()).digest()
         try:
             seen = await self.keystone.ask(token, sender=sender, allow_expired=by_service)
         except KeystoneAway:
             if token not in self._known:
                 await self._seen.ready()
-            return self._remembered(token, key, by_service)
+            return self._validate_offline(token, key, by_service)
         if seen is None:
             before = self._known.pop(token, None)
             # Keep the record of a token that has merely expired: it may come again with a service token.
@@ -231,14 +233,14 @@ class KeystoneTokens:
                 await self._seen.ready()
                 self._seen.drop(key)
             raise Unauthenticated("the X-Auth-Token is not valid")
-        known = self._known[token] = _Known(seen, Client(_identity(seen)), self._clock())
+        known = self._known[token] = _CachedToken(seen, Client(_identity(seen)), self._clock())
         self._known.move_to_end(token)
         if len(self._known) > self._known_max:
             self._known.popitem(last=False)
         self._seen.put(key, seen, self._now_us() - round(self._config.expired_token_max_h * _HOUR_US))
         return known
 
-    def _remembered(self, token: str, key: bytes, by_service: bool) -> _Known:
+    def _validate_offline(self, token: str, key: bytes, by_service: bool) -> _CachedToken:
         """Validate a token by Keystone's earlier response, while Keystone is unavailable.
 
         Raises Unavailable if there is no recent enough response, or Unauthenticated if the token has expired.
@@ -254,24 +256,24 @@ class KeystoneTokens:
             )
         if not self._is_current(seen, by_service=by_service):
             raise Unauthenticated("the token has expired")
-        return _Known(seen, Client(_identity(seen), is_cached=True), self._clock())
+        return _CachedToken(seen, Client(_identity(seen), is_cached=True), self._clock())
 
     def _is_current(self, seen: SeenToken, *, by_service: bool) -> bool:
         grace_us = round(self._config.expired_token_max_h * _HOUR_US) if by_service else 0
         return self._now_us() < seen["expires_at"] + grace_us
 
-    def _permits(self, rules: list[AccessRule], shown: Credentials) -> bool:
+    def _permits(self, rules: list[AccessRule], credentials: Credentials) -> bool:
         return any(
             rule["service"] == self._config.service_type
-            and rule["method"].upper() == shown.method
-            and matches(rule["path"], shown.path)
+            and rule["method"].upper() == credentials.method
+            and matches(rule["path"], credentials.path)
             for rule in rules
         )
 
     async def close(self) -> None:
         """Cancel the running validations, and close the connections to Keystone."""
-        for asking in list(self._asking.values()):
-            asking.cancel()
+        for validation in list(self._validations.values()):
+            validation.cancel()
         await self.keystone.close()
 
 

@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 # Counting reads every image with data here, so the pause between two counts is about 200 times as long as a count.
 LOOK_S = 5.0
-_REST_PER_ROW_S = 0.01
+_PAUSE_PER_ROW_S = 0.01
 _ROWS_AT_ONCE = 128
 _PROJECTS_AT_ONCE = 50
 _NAMED_MAX = 10
@@ -56,7 +56,7 @@ class CopyOwners:
         self._noted: set[str] = set()
         self._wake = asyncio.Event()
         # By owner: whether Keystone has its project, and when that was checked.
-        self._answers: dict[str, tuple[bool, float]] = {}
+        self._results: dict[str, tuple[bool, float]] = {}
         self._refusal = ""
         self._retry_at = 0.0
         self.problem: str | None = None
@@ -66,7 +66,9 @@ class CopyOwners:
         """Note the projects of an image from the registry that has or will get a copy here. New ones are checked at
         once.
         """
-        is_here = self._zone in replicas.of(image) or any(at["zone"] == self._zone for at in image["locations"])
+        is_here = self._zone in replicas.of(image) or any(
+            location["zone"] == self._zone for location in image["locations"]
+        )
         if not (self.is_on and is_here):
             return
         for project in self._projects_of(image):
@@ -82,13 +84,13 @@ class CopyOwners:
             if time.monotonic() >= count_at:
                 self._noted.clear()
                 self._copies = await self._count()
-                count_at = time.monotonic() + _REST_PER_ROW_S * self._store.committed().count(owners.TABLE)
+                count_at = time.monotonic() + _PAUSE_PER_ROW_S * self._store.committed().count(owners.TABLE)
             self._copies.update(dict.fromkeys(self._noted, 0))
             if self.doubted is not None:  # Keystone may take long
                 self.doubted = set().union(*self._unconfirmed())
-            await self._ask(self._copies)
+            await self._look_up_projects(self._copies)
             self.doubted = set().union(*self._unconfirmed())
-            if (problem := self._described()) not in (None, self.problem):
+            if (problem := self._describe_problem()) not in (None, self.problem):
                 logger.warning("%s", problem)
             self.problem = problem
             with suppress(TimeoutError):
@@ -131,18 +133,18 @@ class CopyOwners:
                 await asyncio.sleep(0)
         return copies
 
-    async def _ask(self, copies: Counter[str]) -> None:
+    async def _look_up_projects(self, copies: Counter[str]) -> None:
         now = time.monotonic()
-        answers = self._answers = {owner: answer for owner, answer in self._answers.items() if owner in copies}
+        results = self._results = {owner: result for owner, result in self._results.items() if owner in copies}
         if self._keystone is None or now < self._retry_at:
             return
-        lasts_s = {True: _PRESENT_S, False: max(AGAIN_S, sum(not has for has, _ in answers.values()))}
-        fresh = {owner for owner, (has, at) in answers.items() if now < at + lasts_s[has]}
+        lasts_s = {True: _PRESENT_S, False: max(AGAIN_S, sum(not exists for exists, _ in results.values()))}
+        fresh = {owner for owner, (exists, checked_at) in results.items() if now < checked_at + lasts_s[exists]}
         due = iter(copies.keys() - fresh)
         try:
-            while some := list(islice(due, _PROJECTS_AT_ONCE)):
-                found = await self._keystone.has_projects([self._projects.outward(owner) for owner in some])
-                answers |= {owner: (has, now) for owner, has in zip(some, found, strict=True)}
+            while batch := list(islice(due, _PROJECTS_AT_ONCE)):
+                found = await self._keystone.has_projects([self._projects.outward(owner) for owner in batch])
+                results |= {owner: (exists, now) for owner, exists in zip(batch, found, strict=True)}
         except KeystoneAway as error:
             self._refusal = str(error)
             self._retry_at = time.monotonic() + AGAIN_S
@@ -153,14 +155,14 @@ class CopyOwners:
         Both lists start with the project that has the most copies.
         """
         ranked = sorted(self._copies, key=lambda owner: (-self._copies[owner], owner))
-        answers = self._answers
-        absent = [owner for owner in ranked if owner in answers and not answers[owner][0]]
-        return absent, [owner for owner in ranked if owner not in answers and not self._projects.has(owner)]
+        results = self._results
+        absent = [owner for owner in ranked if owner in results and not results[owner][0]]
+        return absent, [owner for owner in ranked if owner not in results and not self._projects.has(owner)]
 
-    def _described(self) -> str | None:
-        def named(some: list[str]) -> str:
-            names = ", ".join(f"{owner} ({self._copies[owner]})" for owner in some[:_NAMED_MAX])
-            return names + (f" and {len(some) - _NAMED_MAX} more" if len(some) > _NAMED_MAX else "")
+    def _describe_problem(self) -> str | None:
+        def named(projects: list[str]) -> str:
+            names = ", ".join(f"{owner} ({self._copies[owner]})" for owner in projects[:_NAMED_MAX])
+            return names + (f" and {len(projects) - _NAMED_MAX} more" if len(projects) > _NAMED_MAX else "")
 
         absent, unchecked = self._unconfirmed()
         if absent:

@@ -52,7 +52,7 @@ class _Domain(msgspec.Struct):
     id: Name | None = None
 
 
-class _Thing(msgspec.Struct):
+class _Entity(msgspec.Struct):
     id: Name
     domain: _Domain = msgspec.field(default_factory=_Domain)
 
@@ -66,16 +66,16 @@ class _Credential(msgspec.Struct):
 
 
 class _Token(msgspec.Struct):
-    user: _Thing
+    user: _Entity
     expires_at: datetime
     roles: list[_Role] = []
-    project: _Thing | None = None
+    project: _Entity | None = None
     application_credential: _Credential | None = None
     # Keystone leaves it out if it has no admin project. Then every project counts as one.
     is_admin_project: bool = True
 
 
-class _Answer(msgspec.Struct):
+class _TokenResponse(msgspec.Struct):
     token: _Token
 
 
@@ -83,13 +83,13 @@ class _Project(msgspec.Struct):
     enabled: bool = True
 
 
-class _Shown(msgspec.Struct):
+class _ProjectResponse(msgspec.Struct):
     project: _Project
 
 
 # The statuses that mean an invalid token: it was not found, or it makes the request unreadable for Keystone or its web
 # server. With 403, the trust or its user has lost the delegated roles.
-_NO_TOKEN = (400, 403, 404, 413, 414, 431)
+_INVALID_TOKEN_STATUSES = (400, 403, 404, 413, 414, 431)
 # What a 403 names if it is this gateway's account that may not check tokens.
 _RULE = b"identity:validate_token"
 
@@ -116,7 +116,7 @@ class Keystone:
         self._clock = clock
         self._places = FairQueue(requests_max, "token checks (limits.keystone_requests_max)")
         self._session: aiohttp.ClientSession | None = None
-        self._own: str | None = None
+        self._own_token: str | None = None
         self._logging_in = asyncio.Lock()
         self._retry_at = 0.0
         self.problem: str | None = None
@@ -131,7 +131,7 @@ class Keystone:
         # A full queue must not count as an outage of Keystone, or any client could make revoked tokens valid again.
         async with self._places.place(sender):
             self._check_pause()
-            return await self._noted(self._asked(token, allow_expired))
+            return await self._track_outcome(self._validate_with_login(token, allow_expired))
 
     def _check_pause(self) -> None:
         if self.problem is not None and self._clock() < self._retry_at:
@@ -144,13 +144,13 @@ class Keystone:
         """
         backoff = Backoff(self._config.retry_s, _LOGIN_RETRY_MAX_S)
         while True:
-            if self._own is None:
+            if self._own_token is None:
                 with contextlib.suppress(KeystoneAway):
-                    await self._noted(self._logged_in())
+                    await self._track_outcome(self._ensure_token())
                     backoff.reset()
             await asyncio.sleep(backoff.next_s())
 
-    async def _noted(self, request: Awaitable[T]) -> T:
+    async def _track_outcome(self, request: Awaitable[T]) -> T:
         """Await a request to Keystone with a timeout, and record its failure or success in `problem`. Raises
         KeystoneAway.
         """
@@ -170,61 +170,61 @@ class Keystone:
             self.problem = None
         return found
 
-    async def _asked(self, token: str, allow_expired: bool) -> SeenToken | None:
+    async def _validate_with_login(self, token: str, allow_expired: bool) -> SeenToken | None:
         params = {"nocatalog": "1"} | ({"allow_expired": "1"} if allow_expired else {})
         for last in (False, True):
-            own = await self._logged_in()
+            own = await self._ensure_token()
             try:
-                found = await self._about(token, own, params)
+                found = await self._request_validation(token, own, params)
             except (TooLong, msgspec.DecodeError) as error:
-                await self._check_itself(own)
+                await self._check_health(own)
                 raise Forbidden(f"what Keystone says about the token can't be read: {cause_of(error)}") from error
             if not isinstance(found, int):
                 return found
-            if found in _NO_TOKEN:
+            if found in _INVALID_TOKEN_STATUSES:
                 return None
             if found != 401:
-                await self._check_itself(own)
+                await self._check_health(own)
                 raise Unavailable(f"Keystone can't check this token: it answered {found}", retry_after_s=1)
             if last:
                 raise ConnectionError("it answered 401")
-            if self._own == own:
-                self._own = None
+            if self._own_token == own:
+                self._own_token = None
         raise AssertionError("the second attempt returns or raises")
 
-    async def _about(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
+    async def _request_validation(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
         """Send one validation request, authorized by the gateway's token `own`. Return the details, or the error
         status.
         """
         headers = {"X-Auth-Token": own, "X-Subject-Token": token, "OpenStack-Identity-Access-Rules": "1.0"}
         url = f"{self._config.url}/auth/tokens"
-        async with self._http().get(url, headers=headers, params=params, allow_redirects=False) as answer:
-            if answer.status == 200:
-                return self._read(await whole_body(answer))
-            if answer.status == 403 and _RULE in await whole_body(answer):
+        async with self._http().get(url, headers=headers, params=params, allow_redirects=False) as response:
+            if response.status == 200:
+                return self._parse_token(await whole_body(response))
+            if response.status == 403 and _RULE in await whole_body(response):
                 raise ConnectionError(
                     f"it answered 403: the account of [auth.keystone] needs the right {_RULE.decode()}"
                 )
-            return answer.status
+            return response.status
 
-    async def _check_itself(self, own: str) -> None:
+    async def _check_health(self, own: str) -> None:
         """Check that Keystone works by validating the gateway's own token, and raise if it doesn't.
 
         So one client's unusual token can't make Keystone count as unavailable for all others.
         """
-        found = await self._about(own, own, {"nocatalog": "1"})
+        found = await self._request_validation(own, own, {"nocatalog": "1"})
         if isinstance(found, int):
             raise ConnectionError(f"it answered {found}")
 
     async def as_system(self, *paths: str) -> list[bytes]:
         """GET each path with a system-scoped token, and return the response bodies. Raises KeystoneAway."""
-        async with self._patiently():
+        async with self._long_timeout():
             token = await self._system_token()
-            return [await self._got(path, token) for path in paths]
+            return [await self._get(path, token) for path in paths]
 
     async def endpoints(self, service_type: str, interface: str, region: str | None) -> set[str]:
         """Return a service's URLs in the service catalogue; without `region`, of all regions. Raises KeystoneAway."""
-        async with self._patiently():
+        async with self._long_timeout():
             _, token = await keystone_login.log_in(self._http(), self._config.url, self._login())
             services = msgspec.convert(token.get("catalog", []), list[_Service])
         return {
@@ -240,33 +240,36 @@ class Keystone:
 
         The gateway's usual token suffices if it has the role `admin`. Otherwise a system-scoped token is used.
         """
-        async with self._patiently():
-            token = await self._logged_in()
+        async with self._long_timeout():
+            token = await self._ensure_token()
             with contextlib.suppress(PermissionError):
-                return [await self._has_project(one, token) for one in ids]
+                return [await self._has_project(project, token) for project in ids]
             token = await self._system_token()
-            return [await self._has_project(one, token) for one in ids]
+            return [await self._has_project(project, token) for project in ids]
 
     async def _has_project(self, project: str, token: str) -> bool:
         if not re.fullmatch(r"[\w-]+", project, re.ASCII):  # an owner can be any string, and must not change the path
             return False
         url = f"{self._config.url}/projects/{project}"
         headers = {"X-Auth-Token": token}
-        async with self._http().get(url, headers=headers, allow_redirects=False) as answer:
-            if answer.status in (401, 403):
-                if answer.status == 401 and self._own == token:
-                    self._own = None
-                raise PermissionError(f"it answered {answer.status} to GET projects/ID")
-            if answer.status not in (200, 404):
-                raise ConnectionError(f"it answered {answer.status} to GET projects/ID")
-            return answer.status == 200 and msgspec.json.decode(await whole_body(answer), type=_Shown).project.enabled
+        async with self._http().get(url, headers=headers, allow_redirects=False) as response:
+            if response.status in (401, 403):
+                if response.status == 401 and self._own_token == token:
+                    self._own_token = None
+                raise PermissionError(f"it answered {response.status} to GET projects/ID")
+            if response.status not in (200, 404):
+                raise ConnectionError(f"it answered {response.status} to GET projects/ID")
+            return (
+                response.status == 200
+                and msgspec.json.decode(await whole_body(response), type=_ProjectResponse).project.enabled
+            )
 
     async def _system_token(self) -> str:
         login = keystone_login.for_system(self._login())
         return (await keystone_login.log_in(self._http(), self._config.url, login))[0]
 
     @contextlib.asynccontextmanager
-    async def _patiently(self) -> AsyncIterator[None]:
+    async def _long_timeout(self) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(_SYSTEM_WAIT_S):
                 yield
@@ -275,15 +278,15 @@ class Keystone:
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
             raise KeystoneAway(cause_of(error)) from error
 
-    async def _got(self, path: str, token: str) -> bytes:
+    async def _get(self, path: str, token: str) -> bytes:
         headers = {"X-Auth-Token": token}
-        async with self._http().get(f"{self._config.url}/{path}", headers=headers, allow_redirects=False) as answer:
-            if answer.status != 200:
-                raise ConnectionError(f"it answered {answer.status} to GET {path}")
-            return await whole_body(answer, _LIMITS_MAX_BYTES)
+        async with self._http().get(f"{self._config.url}/{path}", headers=headers, allow_redirects=False) as response:
+            if response.status != 200:
+                raise ConnectionError(f"it answered {response.status} to GET {path}")
+            return await whole_body(response, _LIMITS_MAX_BYTES)
 
-    def _read(self, body: bytes) -> SeenToken:
-        token = msgspec.json.decode(body, type=_Answer).token
+    def _parse_token(self, body: bytes) -> SeenToken:
+        token = msgspec.json.decode(body, type=_TokenResponse).token
         if len(token.roles) > ROLES_MAX:  # a command to the registry can't carry more
             raise Forbidden(
                 f"the token has {len(token.roles)} roles, and a gateway accepts {ROLES_MAX}: use one with fewer"
@@ -315,11 +318,11 @@ class Keystone:
             )
         return rules
 
-    async def _logged_in(self) -> str:
+    async def _ensure_token(self) -> str:
         async with self._logging_in:
-            if self._own is None:
-                self._own, _ = await keystone_login.log_in(self._http(), self._config.url, self._login())
-            return self._own
+            if self._own_token is None:
+                self._own_token, _ = await keystone_login.log_in(self._http(), self._config.url, self._login())
+            return self._own_token
 
     def _login(self) -> keystone_login.Document:
         config = self._config

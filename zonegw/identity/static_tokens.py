@@ -115,7 +115,9 @@ def read_tokens(path: Path) -> dict[str, Grant]:
 
 def _unusable(error: OSError | ConfigError) -> ConfigError:
     problems = [cause_of(error)] if isinstance(error, OSError) else error.problems
-    return ConfigError(*(f"auth.tokens_file: {one}; `zonegw token create` writes a valid file" for one in problems))
+    return ConfigError(
+        *(f"auth.tokens_file: {problem}; `zonegw token create` writes a valid file" for problem in problems)
+    )
 
 
 def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
@@ -158,7 +160,7 @@ def _grant(row: Any, key: str) -> Grant:
     """Validate one entry of the token file, which messages call `key`, and return its grant. Raises ConfigError."""
     if not isinstance(row, dict):
         raise ConfigError(f"{key} must be an object with sha256, user, project and roles")
-    ends_s = _end(row, key)
+    ends_s = _expiry(row, key)
     if missing := [name for name in ("sha256", "user", "project", "roles") if name not in row]:
         raise ConfigError(*(f"{key}.{name} is missing" for name in missing))
     for name in ("sha256", "user", "project", "name"):
@@ -195,7 +197,7 @@ def _roles(written: Any, key: str) -> list[str]:
     return roles
 
 
-def _end(row: dict[str, Any], key: str) -> int:
+def _expiry(row: dict[str, Any], key: str) -> int:
     """Return the expiry of a token file's entry, in seconds since 1970.
 
     Warns of unknown keys, but honours those that seem meant to expire or disable the token.
@@ -264,7 +266,7 @@ def create_token(
     token = secrets.token_hex(TOKEN_BYTES)  # never starts with a dash, which command lines take for an option
     row = {"sha256": digest(token), "user": user, "project": project, "roles": sorted(set(roles))}
     path.parent.mkdir(parents=True, exist_ok=True)
-    with _changed(path) as rows:
+    with _edit_rows(path) as rows:
         rows.append(row | {key: value for key, value in (("name", name), ("ends_s", ends_s)) if value is not None})
     return token
 
@@ -279,7 +281,7 @@ def revoke_token(path: Path, which: str) -> dict[str, Any]:
 
     `which` is the token's ID or the token itself. Raises RuntimeError if the file has no such token.
     """
-    with _changed(path) as rows:
+    with _edit_rows(path) as rows:
         found = [row for row in rows if which == _digest_in(row)[:ID_CHARS] or digest(which) == _digest_in(row)]
         if not found:
             raise RuntimeError(f"{path} has no such token; `zonegw token list` shows the IDs")
@@ -290,7 +292,7 @@ def revoke_token(path: Path, which: str) -> dict[str, Any]:
 def _listed(row: dict[str, Any]) -> dict[str, Any]:
     with mistakes.collected():
         roles = _roles(row["roles"], "")
-        ends_s = _end(row, "")
+        ends_s = _expiry(row, "")
     meant = row | {"roles": roles, "ends_s": None if ends_s == _ENDS_MAX_S else ends_s}
     return {"id": _digest_in(row)[:ID_CHARS]} | {key: meant.get(key) for key in _LISTED}
 
@@ -302,7 +304,7 @@ def _rows(path: Path) -> list[dict[str, Any]]:
 
 
 @contextmanager
-def _changed(path: Path) -> Iterator[list[dict[str, Any]]]:
+def _edit_rows(path: Path) -> Iterator[list[dict[str, Any]]]:
     """Yield the token file's entries for editing under a lock, and replace the file atomically if the block
     succeeds.
     """

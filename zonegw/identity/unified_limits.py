@@ -22,7 +22,7 @@ _KEY = b"unified_limits"
 EVERY = ""
 Limits = dict[str, dict[str, int]]
 _LISTS = ("registered_limits", "limits")
-_CUT = (
+_TRUNCATED = (
     "Keystone lists only some of its limits, so others don't hold: raise list_limit in [unified_limit] of keystone.conf"
 )
 
@@ -73,7 +73,7 @@ class UnifiedLimits:
         self._service_type = service_type
         self._store = store
         self._known: Limits = (store.read().row("meta", _KEY) or {}) if rules.keystone else {}
-        self._is_away = False
+        self._has_failed = False
         self.problem: str | None = None
 
     def bound(self, project: str, name: str) -> int:
@@ -90,26 +90,26 @@ class UnifiedLimits:
         """
         while True:
             await self.refresh()
-            await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._is_away else 1))
+            await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._has_failed else 1))
 
     async def refresh(self) -> None:
         """Fetch the limits from Keystone and store them. If that fails, the previous limits stay in force."""
         try:
-            limits, is_cut = await self._fetch()
+            limits, is_truncated = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
             if self.problem != str(error):
                 logger.warning("Keystone can't be asked for limits, so the last known ones hold: %s", error)
             self.problem = str(error)
-            self._is_away = True
+            self._has_failed = True
             return
         found = _of_region(limits, self._rules.keystone_region)
-        if is_cut:
-            found = {one: self._known.get(one, {}) | found.get(one, {}) for one in self._known | found}
-        problem = _CUT if is_cut else self._doubt(limits)
+        if is_truncated:
+            found = {project: self._known.get(project, {}) | found.get(project, {}) for project in self._known | found}
+        problem = _TRUNCATED if is_truncated else self._warning(limits)
         if problem not in (None, self.problem):
             logger.warning("%s", problem)
         self.problem = problem
-        self._is_away = False
+        self._has_failed = False
         if found != self._known:
             with self._store.transaction(reserved=True) as txn:
                 txn.put_row("meta", _KEY, found)
@@ -119,10 +119,12 @@ class UnifiedLimits:
         """Fetch the image service's limits from Keystone. Return them, and whether Keystone truncated a list."""
         services, *lists = await self._lists(f"services?{urlencode({'type': self._service_type})}", *_LISTS)
         ours = {service.id for service in services.services or ()}
-        if any(one.truncated for one in lists):
-            filters = [urlencode({"service_id": one, "resource_name": name}) for one in ours for name in NAMES]
+        if any(response.truncated for response in lists):
+            filters = [
+                urlencode({"service_id": service_id, "resource_name": name}) for service_id in ours for name in NAMES
+            ]
             lists = await self._lists(*(f"{path}?{query}" for path in _LISTS for query in filters))
-        limits = [limit for one in lists for limit in one.registered_limits or one.limits or ()]
+        limits = [limit for response in lists for limit in response.registered_limits or response.limits or ()]
         is_truncated = any(response.truncated for response in (services, *lists))
         return [limit for limit in limits if limit.service_id in ours], is_truncated
 
@@ -131,7 +133,7 @@ class UnifiedLimits:
             raise AssertionError("the configuration requires a Keystone for its limits")
         return [msgspec.json.decode(body, type=_List) for body in await self._keystone.as_system(*paths)]
 
-    def _doubt(self, limits: list[_Limit]) -> str | None:
+    def _warning(self, limits: list[_Limit]) -> str | None:
         """Return a warning if the limits in force may differ from what the operator meant to register, and else
         None.
         """

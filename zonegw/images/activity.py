@@ -57,7 +57,7 @@ class Activity:
         return None
 
     def _transfers(self, txn: Txn) -> dict[str, Transfer]:
-        return {uuid: found for uuid in self._arrivals.images() if (found := self.transfer(uuid, txn))}
+        return {uuid: transfer for uuid in self._arrivals.images() if (transfer := self.transfer(uuid, txn))}
 
     def staging(self, txn: Txn) -> set[str]:
         """Return the UUIDs of the images whose data are staged or are being staged."""

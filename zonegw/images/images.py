@@ -146,7 +146,7 @@ class Images:
             "disk_format": tuple(config.disk_formats or DISK_FORMATS),
             "container_format": tuple(config.container_formats or CONTAINER_FORMATS),
         }
-        self._earlier = db.queue.highest_position(db.store.read())
+        self._position_at_start = db.queue.highest_position(db.store.read())
         self._narrow_limits = narrowed(config.limits)
         self.turns = Turns(config.limits)
 
@@ -183,16 +183,16 @@ class Images:
 
         Raises NotFound, or Unavailable if this zone has not received the catalogue yet.
         """
-        return self.activity.present(txn, self._visible(txn, who, uuid))
+        return self.activity.present(txn, self._find_visible(txn, who, uuid))
 
     def find_committed(self, who: Identity, uuid: str) -> Image:
         """Return the image from the committed view, with all its properties, for a use case that only reads.
 
         Raises NotFound, or Unavailable if this zone has not received the catalogue yet.
         """
-        return self.present(self._visible(self.store.committed(), who, uuid))
+        return self.present(self._find_visible(self.store.committed(), who, uuid))
 
-    def _visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
+    def _find_visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
         image = self.catalogue.shared(txn, uuid) if is_uuid(uuid) else None
         if image is None:
             self.require_catalogue(txn)
@@ -265,7 +265,7 @@ class Images:
         complete = {**DEFAULTS, "owner": who.project} | attributes
         self._check_attributes(who, complete, properties, tags)
         checked = cast("Attributes", complete)
-        self._may_create(who, checked, properties, attributes.get("visibility", "private"))
+        self._authorize_create(who, checked, properties, attributes.get("visibility", "private"))
         return checked
 
     def check_disk_format(self, name: str | None) -> None:
@@ -335,21 +335,23 @@ class Images:
         if not self.ids.on_hand(txn):
             raise Unavailable("this zone has no image numbers left: try again when it has reached the registry")
 
-    def _may_create(self, who: Identity, attributes: Attributes, properties: dict[str, str], asked: Visibility) -> None:
+    def _authorize_create(
+        self, who: Identity, attributes: Attributes, properties: dict[str, str], requested: Visibility
+    ) -> None:
         """Check that `who` may create an image with these attributes and properties. Raises Forbidden.
 
-        `asked` is the visibility that the policy sees. As in Glance, it is `private` if the client gives none.
+        `requested` is the visibility that the policy sees. As in Glance, it is `private` if the client gives none.
         """
         image: Access = {"owner": attributes["owner"], "visibility": attributes["visibility"], "members": {}}
         if image["owner"] != who.project and not who.is_admin:
             raise Forbidden(f"You are not permitted to create images owned by '{image['owner']}'")
-        self.policy.require("add_image", who, image | {"visibility": asked})
-        self._may_publish(who, image, asked)
+        self.policy.require("add_image", who, image | {"visibility": requested})
+        self._authorize_visibility(who, image, requested)
         if not self.catalogue.shows(image):
             raise Forbidden(f"This zone takes no images of project {image['owner']}: create it in another zone")
         self._check_protected(who, (), properties, ())
 
-    def _may_publish(self, who: Identity, image: Access, wanted: Visibility) -> None:
+    def _authorize_visibility(self, who: Identity, image: Access, wanted: Visibility) -> None:
         """Raise Forbidden if `wanted` is `public` or `community` and the policy doesn't let `who` set it."""
         if wanted == "public":
             self.policy.require("publicize_image", who, image, "You are not authorized to publicize images")
@@ -409,7 +411,7 @@ class Images:
         after = cast("Image", {**image, **{name: value for name, value in values.items() if name in DEFAULTS}})
         _check_formats_kept(image, after)
         if after["visibility"] != image["visibility"]:
-            self._may_publish(who, image, after["visibility"])
+            self._authorize_visibility(who, image, after["visibility"])
         if after["owner"] != image["owner"] and not who.is_admin:
             raise Forbidden("You are not permitted to modify 'owner' on this image")
         written = {n.removeprefix("properties."): v for n, v in values.items() if n.startswith("properties.")}
@@ -454,7 +456,7 @@ class Images:
         """Reactivate or deactivate the image. Only administrators can download the data of a deactivated one."""
         action = "reactivate" if active else "deactivate"
         wanted = "active" if active else "deactivated"
-        other = "deactivated" if active else "active"
+        required = "deactivated" if active else "active"
         image = self.writable(self.store.read(), request.who, uuid, action)
         if active and withdrawals.has(self.store.read(), image["uuid"]):
             raise Conflict(
@@ -462,7 +464,7 @@ class Images:
             )
         if image["status"] == wanted:
             return await self.store.durable()
-        if image["status"] != other:
+        if image["status"] != required:
             raise Forbidden(f"Image status transition from {image['status']} to {wanted} is not allowed")
         await self.change(request, uuid, Changes({"status": wanted}), action)
         return None
@@ -503,7 +505,7 @@ class Images:
         0. Raises BodyTooLarge if the image would grow larger than the registry accepts.
         """
         own = prefetched.in_zone(image, self.zone) if remove_locations else None
-        if any("prefetched" in at for at in add_locations) or (own and own["key"] in remove_locations):
+        if any("prefetched" in location for location in add_locations) or (own and own["key"] in remove_locations):
             self._data.prefetched_changed(txn, image, next(iter(add_locations), None))
             remove_locations = [key for key in remove_locations if not own or key != own["key"]]
             if add_locations or not remove_locations:
@@ -607,16 +609,20 @@ class Images:
         copy.
         """
         create = self.catalogue.pending_create(txn, uuid)
-        if create is None or create["position"] <= self._earlier or self.catalogue.registered(txn, uuid) is not None:
+        if (
+            create is None
+            or create["position"] <= self._position_at_start
+            or self.catalogue.registered(txn, uuid) is not None
+        ):
             return False
-        most = self.limits.park_batch_max
-        positions = self.catalogue.pending_positions(txn, uuid, 0, most + 1)
+        batch_max = self.limits.park_batch_max
+        positions = self.catalogue.pending_positions(txn, uuid, 0, batch_max + 1)
         # The registry must learn of an undeleted copy, so that it gives the copy its retention period.
         for position in positions:
             write = self.queue.get(txn, position)
             if write and "undeleted" in write.command:
                 return False
-        if len(positions) > most or not self.queue.withdraw(txn, positions):
+        if len(positions) > batch_max or not self.queue.withdraw(txn, positions):
             return False
         self.catalogue.withdraw(txn, uuid)
         self.catalogue.remember_deleted(txn, uuid, self.limits.deleted_uuids_max)
@@ -711,9 +717,11 @@ class Images:
         if the registry had to confirm the write and the image lacks any of the keys.
         """
         await self.settle(image, position, request)
-        now = self.catalogue.get(self.store.read(), image["uuid"])
+        current = self.catalogue.get(self.store.read(), image["uuid"])
         is_decided = image["home_zone"] != self.zone or (request is not None and request.wait_s is not None)
-        if is_decided and (now is None or not {at["key"] for at in now["locations"]}.issuperset(keys)):
+        if is_decided and (
+            current is None or not {location["key"] for location in current["locations"]}.issuperset(keys)
+        ):
             raise OutcomeUnknown(
                 "the image lacks these data: the registry has refused them, or they were deleted since"
             )

@@ -85,16 +85,16 @@ class ImportJobs:
     def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
         self._on_status: Callable[[Txn, Job], None] | None = None
         self._limits = limits
-        found = sorted((job for _, job in quarantine.readable("imports", Job)), key=lambda job: job.created_us)
-        self._jobs = {job.id: job for job in found}
-        self._latest = {job.uuid: job for job in found}
+        jobs = sorted((job for _, job in quarantine.readable("imports", Job)), key=lambda job: job.created_us)
+        self._jobs = {job.id: job for job in jobs}
+        self._latest = {job.uuid: job for job in jobs}
         self._cancelled: set[str] = set()
         self._committed: dict[str, Job] = {}
         self._latest_committed: dict[str, Job] = {}
         # Set when a change is committed.
         self.changed = asyncio.Event()
-        for job in found:
-            self._show(replace(job))
+        for job in jobs:
+            self._add_committed(replace(job))
 
     def on_status(self, listener: Callable[[Txn, Job], None]) -> None:
         self._on_status = listener
@@ -149,7 +149,7 @@ class ImportJobs:
         for name, value in changes.items():
             setattr(job, name, value)
         self._jobs[job.id] = self._latest[job.uuid] = job
-        txn.after_commit(partial(self._show, replace(job)))
+        txn.after_commit(partial(self._add_committed, replace(job)))
         if job.done:
             self._cancelled.discard(job.id)
 
@@ -161,35 +161,35 @@ class ImportJobs:
             job = self._jobs[str(UUID(bytes=key))] = msgspec.convert(row, Job)
             if known is None or self._latest.get(job.uuid) is known:
                 self._latest[job.uuid] = job
-            self._show(job)
+            self._add_committed(job)
         elif known is not None:
             self._forget(known)
-            self._hide(known)
+            self._remove_committed(known)
 
-    def _show(self, job: Job) -> None:
+    def _add_committed(self, job: Job) -> None:
         if self._committed.get(job.id) in (None, self._latest_committed.get(job.uuid)):
             self._latest_committed[job.uuid] = job
         self._committed[job.id] = job
         self.changed.set()
 
-    def _hide(self, job: Job) -> None:
+    def _remove_committed(self, job: Job) -> None:
         shown = self._committed.pop(job.id, None)
         if shown is not None and self._latest_committed.get(job.uuid) is shown:
             del self._latest_committed[job.uuid]
 
     def prune(self, txn: Txn, now_us: int) -> None:
         """Delete finished jobs that are older than `import_results_keep_h` or exceed `import_results_max`."""
-        over = [job for job in self._jobs.values() if job.done]
-        surplus = len(over) - self._limits.import_results_max
+        finished = [job for job in self._jobs.values() if job.done]
+        surplus = len(finished) - self._limits.import_results_max
         oldest = now_us - int(self._limits.import_results_keep_h * HOUR_US)
-        for index, job in enumerate(over):
+        for index, job in enumerate(finished):
             if index < surplus or job.updated_us < oldest:
                 self._delete(txn, job)
 
     def _delete(self, txn: Txn, job: Job) -> None:
         txn.delete("imports", UUID(job.id).bytes)
         self._forget(job)
-        txn.after_commit(partial(self._hide, job))
+        txn.after_commit(partial(self._remove_committed, job))
 
     def _forget(self, job: Job) -> None:
         del self._jobs[job.id]

@@ -36,23 +36,25 @@ class Members:
 
     async def of(self, who: Identity, uuid: str) -> list[SharedMember]:
         """Return the image's members that `who` may see, sorted by project ID."""
-        image = await self._shown(who, uuid, "get_members")
+        image = await self._readable_image(who, uuid, "get_members")
         if not self._images.policy.allows("get_member", who, image):
             return []
-        return [_member(image, project) for project in sorted(image["members"]) if self._knows(who, image, project)]
+        return [
+            _member(image, project) for project in sorted(image["members"]) if self._may_see_member(who, image, project)
+        ]
 
     async def show(self, who: Identity, uuid: str, project: str) -> SharedMember:
         try:
-            image = await self._shown(who, uuid, "get_member")
+            image = await self._readable_image(who, uuid, "get_member")
         except Forbidden as error:  # as in Glance: for clients that wait until a member is gone
             raise NotFound(str(error)) from None
-        if project not in image["members"] or not self._knows(who, image, project):
+        if project not in image["members"] or not self._may_see_member(who, image, project):
             raise NotFound(f"{project} is not a member of image {uuid}")
         return _member(image, project)
 
     async def add(self, request: Request, uuid: str, project: str, *, can_share: bool = False) -> SharedMember:
         """Share the image with a project; its status is `pending`. Raises Conflict if the project is a member."""
-        image = self._shareable(request, uuid, "add_member")
+        image = self._writable_image(request, uuid, "add_member")
         if project in image["members"]:
             raise Conflict(f"Image {uuid} is shared with {project} already")
         self._check_projects(image, [project])
@@ -65,9 +67,9 @@ class Members:
         """
         if status not in visibility.MEMBER_STATUSES:
             raise BadRequest(f"status must be one of {', '.join(visibility.MEMBER_STATUSES)}, not {status!r:.60}")
-        image = self._shareable(request, uuid, "modify_member")
+        image = self._writable_image(request, uuid, "modify_member")
         who = request.who
-        if project not in image["members"] or not self._knows(who, image, project):
+        if project not in image["members"] or not self._may_see_member(who, image, project):
             raise NotFound(f"{project} is not a member of image {uuid}")
         if project != who.project and not who.is_admin:
             raise Forbidden("Only the member itself can change its status")
@@ -75,14 +77,14 @@ class Members:
         return _member(await self._images.change(request, uuid, changes, "modify_member"), project)
 
     async def remove(self, request: Request, uuid: str, project: str) -> None:
-        image = self._shareable(request, uuid, "delete_member")
+        image = self._writable_image(request, uuid, "delete_member")
         if project not in image["members"]:
             raise NotFound(f"{project} is not a member of image {uuid}")
         await self._images.change(request, uuid, Changes(remove_members=[project]), "delete_member")
 
     async def replace(self, request: Request, uuid: str, wanted: dict[str, bool]) -> None:
         """Share the image with exactly these projects, {project: can_share}. Members that stay keep their status."""
-        image = self._shareable(request, uuid, "add_member")
+        image = self._writable_image(request, uuid, "add_member")
         self._check_projects(image, list(wanted), replacing=True)
         old = {project: member["can_share"] for project, member in image["members"].items()}
         changed: dict[str, MemberChange] = {
@@ -98,7 +100,7 @@ class Members:
 
     async def put(self, request: Request, uuid: str, project: str, can_share: bool | None) -> None:
         """Add a member or change its `can_share`. None keeps the present value, or means False for a new member."""
-        image = self._shareable(request, uuid, "add_member")
+        image = self._writable_image(request, uuid, "add_member")
         old = image["members"].get(project)
         if old is not None and can_share in (None, old["can_share"]):
             return await self._images.store.durable()
@@ -150,13 +152,13 @@ class Members:
 
     # Rules.
 
-    async def _shown(self, who: Identity, uuid: str, action: str) -> Image:
+    async def _readable_image(self, who: Identity, uuid: str, action: str) -> Image:
         image = self._images.show(who, uuid)
         self._check_shared(image)
         self._images.policy.require(action, who, image)
         return image
 
-    def _shareable(self, request: Request, uuid: str, action: str) -> Image:
+    def _writable_image(self, request: Request, uuid: str, action: str) -> Image:
         image = self._images.writable(self._images.store.read(), request.who, uuid, action)
         self._check_shared(image)
         return image
@@ -171,15 +173,15 @@ class Members:
                 raise BadRequest("the member must be the ID of a project")
             check_string("member", project, self._images.limits.name_max_chars)
         after = set(projects) if replacing else {*image["members"], *projects}
-        most = self._images.limits.members_max
-        if len(after) > max(most, len(image["members"])):
-            raise BodyTooLarge(f"an image can be shared with at most {most} projects")
-        bytes_max = MEMBER_NAMES_MAX_BYTES * max(most, ITEMS_MAX) // ITEMS_MAX
+        members_max = self._images.limits.members_max
+        if len(after) > max(members_max, len(image["members"])):
+            raise BodyTooLarge(f"an image can be shared with at most {members_max} projects")
+        bytes_max = MEMBER_NAMES_MAX_BYTES * max(members_max, ITEMS_MAX) // ITEMS_MAX
         if text_bytes(after) > max(bytes_max, text_bytes(image["members"])):
             raise BodyTooLarge(f"the IDs of an image's members can have at most {bytes_max} bytes in all")
 
     @staticmethod
-    def _knows(who: Identity, image: Image, project: str) -> bool:
+    def _may_see_member(who: Identity, image: Image, project: str) -> bool:
         return who.is_admin or image["owner"] == who.project or project == who.project
 
 

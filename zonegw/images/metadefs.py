@@ -34,7 +34,7 @@ Edit = Callable[[Document], None]
 
 # How often a write is tried while others change the same namespace.
 ATTEMPTS_MAX = 5
-_ADDING = {
+_ADD_ACTIONS = {
     "objects": "add_metadef_object",
     "properties": "add_metadef_property",
     "tags": "add_metadef_tag",
@@ -84,18 +84,18 @@ class Metadefs:
             rows = self._store.committed
             names = metadefs.names(self._store.committed())
             found = await self._turns.apply(who.project, lambda name: metadefs.get(rows(), name), names)
-        return [metadef for metadef in found if metadef is not None and self._sees(who, metadef)]
+        return [metadef for metadef in found if metadef is not None and self._may_see(who, metadef)]
 
     def show(self, who: Identity, namespace: str, *actions: str) -> Metadef:
         """Return the namespace after checking that `who` may perform all `actions` on it. Raises NotFound or
         Forbidden.
         """
-        return self._allowed(who, namespace, metadefs.get(self._store.committed(), namespace), actions)
+        return self._authorize(who, namespace, metadefs.get(self._store.committed(), namespace), actions)
 
     def allows(self, who: Identity, metadef: Metadef, action: str) -> bool:
         return self.policy.allows(action, who, _access(metadef))
 
-    def _sees(self, who: Identity, metadef: Metadef) -> bool:
+    def _may_see(self, who: Identity, metadef: Metadef) -> bool:
         """Return whether `who` may see the namespace.
 
         A private namespace is visible only to its owner and to administrators, even if the policy allows more.
@@ -104,8 +104,8 @@ class Metadefs:
         is_shown = access["visibility"] == "public" or access["owner"] == who.project or who.is_admin
         return is_shown and self.policy.allows("get_metadef_namespace", who, access)
 
-    def _allowed(self, who: Identity, namespace: str, metadef: Metadef | None, actions: tuple[str, ...]) -> Metadef:
-        if metadef is None or not self._sees(who, metadef):
+    def _authorize(self, who: Identity, namespace: str, metadef: Metadef | None, actions: tuple[str, ...]) -> Metadef:
+        if metadef is None or not self._may_see(who, metadef):
             raise NotFound(f"Metadata definition namespace={namespace} was not found.")
         for action in actions:
             self.policy.require(action, who, _access(metadef))
@@ -116,7 +116,7 @@ class Metadefs:
     async def create(self, who: Identity, namespace: str, definition: Document) -> Metadef:
         """Create a namespace and return it. Raises Forbidden, or Conflict if the namespace exists."""
         self.policy.require("add_metadef_namespace", who)
-        for part, action in _ADDING.items():
+        for part, action in _ADD_ACTIONS.items():
             if definition.get(part):
                 self.policy.require(action, who)
         definition = {"owner": who.project, "visibility": "private", **definition}
@@ -145,11 +145,11 @@ class Metadefs:
 
     async def _writable(self, who: Identity, namespace: str, action: str) -> Metadef:
         actions = ("delete_metadef_namespace", action) if action == "delete_metadef_tags" else (action,)
-        metadef = self._allowed(who, namespace, await self._latest(namespace), actions)
+        metadef = self._authorize(who, namespace, await self._fetch_latest(namespace), actions)
         require_owner(action, who, _access(metadef), "namespace")
         return metadef
 
-    async def _latest(self, namespace: str) -> Metadef | None:
+    async def _fetch_latest(self, namespace: str) -> Metadef | None:
         """Read the current namespace from the registry; return None if it doesn't exist."""
         self._check_link()
         try:
@@ -223,9 +223,9 @@ def items(definition: Document, part: str) -> list[Document]:
 
 def item(definition: Document, part: str, name: str) -> Document:
     """Return the item called `name` in one part of a namespace, such as its `objects`. Raises NotFound."""
-    for one in items(definition, part):
-        if one["name"] == name:
-            return one
+    for entry in items(definition, part):
+        if entry["name"] == name:
+            return entry
     raise NotFound(f"This namespace has no {name!r:.100} among its {part}")
 
 
@@ -237,7 +237,7 @@ def add(definition: Document, part: str, new: list[Document]) -> None:
 def replace(definition: Document, part: str, name: str, new: Document) -> None:
     """Replace the namespace's item called `name` by `new`, which may have another name. Raises NotFound or Conflict."""
     old = item(definition, part, name)
-    _set(definition, part, [new if one == old else one for one in items(definition, part)])
+    _set(definition, part, [new if entry == old else entry for entry in items(definition, part)])
 
 
 def remove(definition: Document, part: str, name: str | None = None) -> None:
@@ -246,8 +246,8 @@ def remove(definition: Document, part: str, name: str | None = None) -> None:
     Raises NotFound, or Forbidden if the namespace is protected.
     """
     check_unprotected(definition)
-    gone = None if name is None else item(definition, part, name)
-    _set(definition, part, [one for one in items(definition, part) if gone is not None and one != gone])
+    removed = None if name is None else item(definition, part, name)
+    _set(definition, part, [entry for entry in items(definition, part) if removed is not None and entry != removed])
 
 
 def check_unprotected(definition: Document) -> None:
@@ -258,11 +258,11 @@ def check_unprotected(definition: Document) -> None:
 
 def _set(definition: Document, part: str, new: list[Document]) -> None:
     names: set[str] = set()
-    for one in new:
-        if one["name"] in names:
-            raise Conflict(f"This namespace has {one['name']!r:.100} among its {part} already")
-        names.add(one["name"])
+    for entry in new:
+        if entry["name"] in names:
+            raise Conflict(f"This namespace has {entry['name']!r:.100} among its {part} already")
+        names.add(entry["name"])
     if part != "properties":
         definition[part] = new
         return
-    definition[part] = {one["name"]: {key: value for key, value in one.items() if key != "name"} for one in new}
+    definition[part] = {entry["name"]: {key: value for key, value in entry.items() if key != "name"} for entry in new}

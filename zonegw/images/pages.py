@@ -69,13 +69,13 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         for _ in range(_READS_MAX):
             query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
             stand_ins = images.predecessors.stand_ins(who)
-            found = await _collect(images, who, query, turn)
+            page = await _collect(images, who, query, turn)
             if stand_ins == images.predecessors.stand_ins(who):
                 break
         if images.protections.reads_all(who):
-            return found
-        shown = await turn.apply(lambda image: images.readable(who, image), found.images)
-    return Page(shown, found.next_marker, found.end, found.size)
+            return page
+        shown = await turn.apply(lambda image: images.readable(who, image), page.images)
+    return Page(shown, page.next_marker, page.end, page.size)
 
 
 async def read_full_page(images: Images, who: Identity, query: ListQuery) -> list[Image]:
@@ -102,35 +102,35 @@ async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) 
     if query.limit == 0:
         return Page([], None)
     if query.number is not None:
-        return _numbered_page(images, who, query)
+        return _page_by_number(images, who, query)
     scopes = scopes_for(who, query)
     if query.uuids is not None:
-        return await _named_page(images, who, query, scopes, turn)
+        return await _page_by_uuids(images, who, query, scopes, turn)
     index = index_for(query)
     if index is None:
         return await _sorted_page(images, who, query, scopes, turn)
-    return await _walked_page(images, who, query, scopes, turn, *index)
+    return await _page_from_index(images, who, query, scopes, turn, *index)
 
 
-def _numbered_page(images: Images, who: Identity, query: ListQuery) -> Page:
+def _page_by_number(images: Images, who: Identity, query: ListQuery) -> Page:
     """Return a page with the image that has the number `query.number`, or an empty page if that doesn't match."""
     txn = images.store.committed()
     image = images.catalogue.by_number(txn, query.number or 0)
-    found = None if image is None else _listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
+    found = None if image is None else _image_if_listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
     return Page([found] if found and found["uuid"] != query.marker else [], None)
 
 
-async def _named_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
+async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
     """Return a page of the images that the query selects by UUID, as the queries of `openstack server list` do."""
-    best = _Candidates(query, _marked(images, images.store.committed(), who, query), images.limits)
+    candidates = _Candidates(query, _marker_image(images, images.store.committed(), who, query), images.limits)
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
-        if (shown := _listed(images, txn, who, query, uuid, scopes)) is not None:
-            await best.add(substitutes.read(images, txn, query, uuid) or shown, shown, turn)
+        if (shown := _image_if_listed(images, txn, who, query, uuid, scopes)) is not None:
+            await candidates.add(substitutes.read(images, txn, query, uuid) or shown, shown, turn)
         if turn.is_over():
             await turn.give_way()
-    found = await best.page(turn)
-    return Page(found, found[-1]["uuid"] if best.fill_a_page() else None, size=best.size)
+    found = await candidates.page(turn)
+    return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
 
 def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
@@ -177,7 +177,7 @@ def _scopes_here(who: Identity, query: ListQuery) -> list[bytes]:
     }.get(query.visibility or "", [listing.PUBLIC, own, *shared])
 
 
-def _marked(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image | None:
+def _marker_image(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image | None:
     if query.marker_number is not None:
         image = images.catalogue.by_number(txn, query.marker_number) or markers.find(txn, query.marker_number)
     elif query.marker is not None:
@@ -190,7 +190,7 @@ def _marked(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image 
     return query.substitutes.get(image["uuid"]) or image
 
 
-async def _walked_page(
+async def _page_from_index(
     images: Images,
     who: Identity,
     query: ListQuery,
@@ -203,7 +203,7 @@ async def _walked_page(
     """Return a page by walking the index whose order is the order of the query."""
     txn = images.store.committed()
     limits = images.limits
-    mark = _marked(images, txn, who, query)
+    mark = _marker_image(images, txn, who, query)
     after = _place(mark, sort) if mark else query.after
     found: list[Image] = []
     scanned = size = 0
@@ -212,12 +212,12 @@ async def _walked_page(
         for place, uuid in walker:
             after = place
             scanned += 1
-            image = _listed(images, txn, who, query, uuid, scopes if sort == "number" else None)
+            image = _image_if_listed(images, txn, who, query, uuid, scopes if sort == "number" else None)
             if image is not None:
                 found.append(image)
                 size += _size(image)
             is_full = len(found) >= query.limit or size >= limits.page_max_bytes
-            if is_full or (scanned >= limits.list_scan_max and _is_long(found, scanned, limits)):
+            if is_full or (scanned >= limits.list_scan_max and _must_end_early(found, scanned, limits)):
                 return Page(found, uuid, place, size)
             if turn.is_over():
                 break
@@ -228,7 +228,7 @@ async def _walked_page(
         txn = images.store.committed()
 
 
-def _is_long(found: list[Image], scanned: int, limits: Limits) -> bool:
+def _must_end_early(found: list[Image], scanned: int, limits: Limits) -> bool:
     """Return whether a page must end early because `list_scan_max` images were scanned.
 
     An empty page never ends early, because some clients take it for the end of the list. Raises BadRequest if the page
@@ -268,7 +268,7 @@ def _place(image: Image, sort: ListKey) -> bytes:
     return u64(image["number"] or 0) if sort == "number" else listing.place(image, sort)
 
 
-def _listed(
+def _image_if_listed(
     images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
 ) -> Image | None:
     """Return the image as clients see it if it belongs in the list, and otherwise None.
@@ -292,24 +292,24 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
     """
     limits = images.limits
     sort, _ = _first_key(query)
-    mark = _marked(images, images.store.committed(), who, query)
-    best = _Candidates(query, mark, limits)
+    mark = _marker_image(images, images.store.committed(), who, query)
+    candidates = _Candidates(query, mark, limits)
     scanned = 0
     current = None
     async for image, shown in _by_first_key(images, turn, query, scopes, mark):
         value = listing.sort_value(image, sort)
-        if value != current and (best.fill_a_page() or scanned >= limits.list_scan_max):
-            found = await best.page(turn)
-            if best.fill_a_page() or _is_long(found, scanned, limits):
-                return Page(found, found[-1]["uuid"], size=best.size)
+        if value != current and (candidates.fill_a_page() or scanned >= limits.list_scan_max):
+            found = await candidates.page(turn)
+            if candidates.fill_a_page() or _must_end_early(found, scanned, limits):
+                return Page(found, found[-1]["uuid"], size=candidates.size)
         scanned += 1
         current = value
         if scanned > limits.list_scan_max * limits.list_full_scans_max:
             raise BadRequest(f"this order needs {scanned} or more images for one page: sort by another key first")
         if query.matches(shown) and images.lists(who, image):
-            await best.add(image, shown, turn)
-    found = await best.page(turn)
-    return Page(found, found[-1]["uuid"] if best.fill_a_page() else None, size=best.size)
+            await candidates.add(image, shown, turn)
+    found = await candidates.page(turn)
+    return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
 
 class _Candidates:

@@ -91,10 +91,10 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
         if name in sorts:
             sorts[name].append(value.strip())
         elif name == "os_hidden":
-            hidden = _truth(name, value)
+            hidden = _parse_boolean(name, value)
         else:
             _PARAMETERS.get(name, _property)(query, name, value, limits)
-    query.sort = _sort(sorts)
+    query.sort = _parse_sort(sorts)
     query.predicates.append(lambda image: image["os_hidden"] == hidden and image["status"] != "killed")
     return query
 
@@ -137,7 +137,7 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     value_of = itemgetter(name)
     operator, colon, rest = value.partition(":")
     if colon and operator == "in":
-        wanted = _values(name, rest)
+        wanted = _parse_values(name, rest)
     elif colon and operator != "eq" and operator in (*OPERATORS, "nin"):
         raise BadRequest(f"Unable to filter by unknown operator '{operator}' on {name}")
     else:
@@ -152,7 +152,7 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
         query.predicates.append(lambda image: value_of(image) in wanted)
 
 
-def _values(name: str, text: str) -> frozenset[str]:
+def _parse_values(name: str, text: str) -> frozenset[str]:
     """Parse a comma-separated list of filter values, each of which may be in double quotes."""
     escaped = text.replace('\\"', '""')
     if escaped.count('"') % 2 == 0:
@@ -172,7 +172,7 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
         operator = "eq"
         rest = value
     try:
-        moment = _moment(rest)
+        moment = _parse_time(rest)
     except ValueError:
         raise BadRequest(f"{name} must be OPERATOR:TIME, like gt:2026-01-31T00:00:00Z, not {value!r:.60}") from None
     wanted = int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
@@ -181,7 +181,7 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     query.predicates.append(lambda image: compare(value_of(image) // 1_000_000, wanted))
 
 
-def _moment(text: str) -> datetime:
+def _parse_time(text: str) -> datetime:
     """Parse an ISO 8601 time. Like Glance, also accept `2026-01` and `2026-1-5`. Raises ValueError."""
     try:
         return datetime.fromisoformat(text)
@@ -204,7 +204,7 @@ def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _protected(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    wanted = _truth(name, value)
+    wanted = _parse_boolean(name, value)
     query.predicates.append(lambda image: image["protected"] == wanted)
 
 
@@ -240,7 +240,9 @@ def _store(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     """Filter by the store that has the data: ZONE for the default store of a zone, else ZONE.STORE."""
     zone, _, store = value.partition(".")
     wanted = (zone, store or "default")
-    query.predicates.append(lambda image: any((at["zone"], at["store"]) == wanted for at in image["locations"]))
+    query.predicates.append(
+        lambda image: any((location["zone"], location["store"]) == wanted for location in image["locations"])
+    )
 
 
 def _ignored(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -281,13 +283,13 @@ def whole(name: str, value: str) -> int:
     return int(value)
 
 
-def _truth(name: str, value: str) -> bool:
+def _parse_boolean(name: str, value: str) -> bool:
     if value.lower() not in ("true", "false"):
         raise BadRequest(f"Invalid value '{value}' for '{name}' filter. Valid values are True or False.")
     return value.lower() == "true"
 
 
-def _sort(given: dict[str, list[str]]) -> list[tuple[ListKey, bool]]:
+def _parse_sort(given: dict[str, list[str]]) -> list[tuple[ListKey, bool]]:
     """Parse the sort parameters into (key, descending) pairs.
 
     A single `sort_dir` applies to all keys. The default order is newest first.

@@ -75,19 +75,19 @@ class Quotas:
 
     def allowance(self, txn: Txn, project: str | None, name: str) -> Allowance | None:
         """Return how many more bytes the quota `name` lets the project store or stage, or None if it is unlimited."""
-        room = self._room(txn, project, name)
-        return None if room is None else Allowance(room, self._exceeded(project, name).message)
+        remaining = self._remaining(txn, project, name)
+        return None if remaining is None else Allowance(remaining, self._exceeded(project, name).message)
 
     def _check(self, txn: Txn, project: str | None, name: str, more: int) -> None:
         if project is not None and self._store.is_scarce and usage.has_most(txn, project):
             raise StorageFull(
                 f"little room is left, and project {project} has more than half of all images: delete some of them"
             )
-        room = self._room(txn, project, name)
-        if room is not None and more > room:
+        remaining = self._remaining(txn, project, name)
+        if remaining is not None and more > remaining:
             raise self._exceeded(project, name)
 
-    def _room(self, txn: Txn, project: str | None, name: str) -> int | None:
+    def _remaining(self, txn: Txn, project: str | None, name: str) -> int | None:
         bound = UNBOUNDED if project is None else self._rules.bound(project, name)
         if project is None or bound == UNBOUNDED:
             return None

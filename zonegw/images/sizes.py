@@ -40,8 +40,8 @@ def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
         check_locations(len(after["locations"]))
     if (size := _metadata_bytes(after)) > metadata_max and size > _metadata_bytes(before):
         raise BodyTooLarge(f"the image's metadata are larger than {metadata_max} bytes{hint}")
-    most = row_max - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
-    if (size := row_bytes(after)) > most and size > row_bytes(before):
+    allowed_bytes = row_max - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
+    if (size := row_bytes(after)) > allowed_bytes and size > row_bytes(before):
         raise BodyTooLarge("the image's metadata would be too large: remove properties, members or copies of its data")
 
 
@@ -60,7 +60,10 @@ def row_bytes(image: Image) -> int:
     properties = image["properties"]
     members = [*image["members"]]
     locations = image["locations"]
-    places = [[at["zone"], at.get("placed_by", image["home_zone"]), at["store"], at["key"]] for at in locations]
+    places = [
+        [location["zone"], location.get("placed_by", image["home_zone"]), location["store"], location["key"]]
+        for location in locations
+    ]
     named = pack([image["name"], image["owner"], image["tags"], properties, [*properties], members, members, places])
     fixed = len(properties) * _PROPERTY_BYTES + len(members) * _MEMBER_BYTES + len(locations) * _LOCATION_BYTES
     fixed += len(pack([image.get("listed_in"), image.get("imported")]))

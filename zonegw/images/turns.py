@@ -23,7 +23,7 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 # How long a project rests after a turn, as a multiple of that turn.
-_REST = 3
+_REST_FACTOR = 3
 # How many turns the single list of an idle project gets before it rests. A usual page takes two, and more on a busy
 # machine.
 _GRACE_TURNS = 5
@@ -31,7 +31,7 @@ _GRACE_TURNS = 5
 _IDLE_S = 0.0001
 # How many loop iterations are checked for idleness before a rest. The first ones send the project's own response and
 # read its next request.
-_LOOKS = 4
+_IDLE_CHECKS = 4
 
 
 class _Project:
@@ -73,7 +73,7 @@ class Turn:
             self._began = self._clock()
 
     async def _rest(self) -> None:
-        for _ in range(_LOOKS):
+        for _ in range(_IDLE_CHECKS):
             if (before := self._clock()) >= self._project.rests_until:
                 return
             await asyncio.sleep(0)
@@ -91,7 +91,7 @@ class Turn:
             began = self._began
             self._began = None
             took_s = now - began
-            rest = _REST * self._projects()
+            rest = _REST_FACTOR * self._projects()
             # Credit any extra time that the project has rested, up to the rest for one full turn.
             rested_s = min(max(0.0, began - self._project.rests_until), rest * self._turn_max_s)
             owed_s = max(0.0, self._project.rests_until - began) if self._project.grace_turns else 0.0
@@ -136,29 +136,29 @@ class Turns:
     @contextlib.asynccontextmanager
     async def listing(self, project: str) -> AsyncIterator[None]:
         """Hold one of the project's `lists_running_max` slots while the block reads a list and encodes the response."""
-        own = self._project(project)
-        own.grace_turns = _GRACE_TURNS if not own.wanted and self._clock() >= own.rests_until else 0
-        own.wanted += 1
+        state = self._project(project)
+        state.grace_turns = _GRACE_TURNS if not state.wanted and self._clock() >= state.rests_until else 0
+        state.wanted += 1
         try:
-            async with own.places:
+            async with state.places:
                 yield
         finally:
-            own.wanted -= 1
+            state.wanted -= 1
 
     @contextlib.asynccontextmanager
     async def reading(self, project: str) -> AsyncIterator[Turn]:
         """Yield a `Turn` that time-slices the block's work on a list of the project. Its first slice has already
         begun.
         """
-        own = self._project(project)
-        turn = Turn(own, self._limits.list_turn_max_s, lambda: len(self._projects), self._clock)
-        own.wanted += 1
+        state = self._project(project)
+        turn = Turn(state, self._limits.list_turn_max_s, lambda: len(self._projects), self._clock)
+        state.wanted += 1
         try:
             await turn.begin()
             yield turn
         finally:
             turn.end()
-            own.wanted -= 1
+            state.wanted -= 1
 
     async def apply(self, project: str, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """Return `work(item)` for each item, computed in time slices that are charged to `project`."""

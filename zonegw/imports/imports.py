@@ -121,11 +121,11 @@ class Imports:
         """
         holder = self._ingest.transfers.name
         step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, self._certificates.is_enabled)
-        take = self._start if within_write else self._ingest.ask
+        send = self._start if within_write else self._ingest.ask
         try:
-            if signature := await take(step):
+            if signature := await send(step):
                 step.check = await self._signature_check(signature, wanted, tokens)
-                if await take(step):
+                if await send(step):
                     raise Conflict("the image's signature was changed during this request: import again")
         except (NotFound, Degraded) as error:
             if not self._is_for_clones(wanted):
@@ -158,12 +158,12 @@ class Imports:
         uuid = step.uuid
         wanted = step.wanted
         if self._jobs.get(step.job) is None:
-            targets = self._startable(request, uuid, wanted)
+            targets = self._check_start(request, uuid, wanted)
             if wanted.method == LOCATION and wanted.uri is not None and not is_web(wanted.uri):
                 await self._image_data.at(request.who, wanted.uri)
             await self._stores.asked(targets)
         # This import or another one may have begun meanwhile.
-        if self._jobs.get(step.job) is None and (targets := self._startable(request, uuid, wanted)):
+        if self._jobs.get(step.job) is None and (targets := self._check_start(request, uuid, wanted)):
             if step.verifies_signature and (signature := self._unread_signature(step)):
                 return signature
             with self._images.store.transaction(grows=True) as txn:
@@ -179,7 +179,7 @@ class Imports:
         signature = signature_in(image["properties"])
         return None if step.check and step.check["signature"] == signature else signature
 
-    def _startable(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
+    def _check_start(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
         """Check that the client may start this import now, and return the target stores that still lack the data.
 
         The list is empty if a running import already makes the wanted copies.
@@ -192,7 +192,7 @@ class Imports:
             if images.policy.allows(FOR_CLONES, request.who, image):
                 action = FOR_CLONES
         image = images.writable(read, request.who, uuid, action)
-        return [] if self._joins(image, wanted) else self._allowed(request, image, wanted)
+        return [] if self._is_covered_by_running_job(image, wanted) else self._check_import(request, image, wanted)
 
     def _is_for_clones(self, wanted: Wanted) -> bool:
         """Return whether the import copies an image into one Ceph store of this zone, as Nova requests before it
@@ -203,7 +203,7 @@ class Imports:
                 return self._stores.kind(self._stores.choose(next(iter(wanted.stores), None))) == "rbd"
         return False
 
-    def _joins(self, image: Image, wanted: Wanted) -> bool:
+    def _is_covered_by_running_job(self, image: Image, wanted: Wanted) -> bool:
         """Return whether a running import already makes all the wanted copies. Raises the same errors as `_targets`."""
         job = self._jobs.latest(image["uuid"])
         if wanted.method != COPY_IMAGE or image["status"] != "active" or job is None or job.done:
@@ -213,9 +213,9 @@ class Imports:
     def check_new(self, request: Request, attributes: Attributes, wanted: Wanted) -> None:
         """Check that the import would be allowed for an image that is about to be created with these attributes."""
         new = {**attributes, "uuid": "", "status": "queued", "size": None, "locations": []}
-        self._allowed(request, cast("Image", new), wanted)
+        self._check_import(request, cast("Image", new), wanted)
 
-    def _allowed(self, request: Request, image: Image, wanted: Wanted) -> list[str]:
+    def _check_import(self, request: Request, image: Image, wanted: Wanted) -> list[str]:
         self._check(image, wanted)
         targets = self._targets(image, wanted)
         check_locations(len(image["locations"]) + len(targets))
@@ -267,13 +267,13 @@ class Imports:
         except BadRequest as error:
             raise Conflict(error.message) from None  # Nova takes 400 for "another node has begun the copy"
         targets = sorted(set(names or [self._stores.default]), key=lambda name: (not self._stores.is_own(name), name))
-        there = {store_name(location) for location in image["locations"]}
+        present = {store_name(location) for location in image["locations"]}
         own = prefetched.in_zone(image, self._images.zone)
         if own and targets == [store_name(own)] and not wanted.all_stores:  # it becomes permanent
-            there.remove(targets[0])
-        if not wanted.all_stores and (doubled := there.intersection(targets)):
-            raise BadRequest(f"Image is already present at store '{min(doubled)}'")
-        return [name for name in targets if name not in there]
+            present.remove(targets[0])
+        if not wanted.all_stores and (duplicates := present.intersection(targets)):
+            raise BadRequest(f"Image is already present at store '{min(duplicates)}'")
+        return [name for name in targets if name not in present]
 
     def _job(self, step: StartImport, targets: list[str]) -> Job:
         who = step.request.who

@@ -30,7 +30,7 @@ ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
 # The import methods to which unpacking, conversion and property injection in [import] apply.
 WITH_STEPS = (GLANCE_DIRECT, WEB_DOWNLOAD)
 # Steps have no timeout: no client waits, and a failure would discard the staged data.
-_PATIENCE_S = math.inf
+_TIMEOUT_S = math.inf
 
 
 class Progress(msgspec.Struct):
@@ -50,7 +50,7 @@ class Turn(msgspec.Struct):
 
 
 class JobStep(Step[Progress]):
-    patience_s: ClassVar[float] = _PATIENCE_S
+    patience_s: ClassVar[float] = _TIMEOUT_S
     changes_image: ClassVar[bool] = True
 
     turn: Turn
@@ -114,7 +114,7 @@ class ImportAdvances(Step[None]):
 class BeginImportData(Step[Grant]):
     """The step that admits an import's write of data into `store`, or into the staging area if `store` is None."""
 
-    patience_s: ClassVar[float] = _PATIENCE_S
+    patience_s: ClassVar[float] = _TIMEOUT_S
 
     ticket: Ticket
     job: str
@@ -164,7 +164,7 @@ class JobSteps:
 
     async def _once(self, change: Callable[[Txn, Job, Kind], Fields], step: Kind) -> Progress:
         """Apply `change` to the job unless this step was already applied, and return the job's current state."""
-        job = self._held(step.turn.job, step.turn.holder)
+        job = self._held_job(step.turn.job, step.turn.holder)
         if job.steps < step.turn.number:
             now = self._images.catalogue.now_us()
             with self._store.transaction() as txn:
@@ -174,7 +174,7 @@ class JobSteps:
         image = self._images.catalogue.get(self._store.read(), job.uuid)
         return Progress(replace(job), None if image is None else dict(image), self._staged.get(job.uuid))
 
-    def _held(self, job_id: str, holder: str) -> Job:
+    def _held_job(self, job_id: str, holder: str) -> Job:
         job = self._jobs.get(job_id)
         if job is None or job.done or job.holder != holder:
             raise LeaseLost
@@ -190,7 +190,7 @@ class JobSteps:
         return self._images.writable(txn, self._request(job).who, job.uuid, action_of(job.method))
 
     async def _begin_data(self, step: BeginImportData) -> Grant:
-        job = self._held(step.job, step.ticket.holder)
+        job = self._held_job(step.job, step.ticket.holder)
         target = self._stores.staging if step.store is None else self._stores.target(step.store)
         with self._store.transaction(grows=True) as txn:
             image = self._image(txn, job)
@@ -200,7 +200,7 @@ class JobSteps:
         return Grant(target, dict(image), allowance)
 
     async def _advance(self, step: ImportAdvances) -> None:
-        job = self._held(step.job, step.holder)
+        job = self._held_job(step.job, step.holder)
         with self._store.transaction() as txn:
             self._jobs.save(txn, job, progress=step.progress, updated_us=self._images.catalogue.now_us())
 
@@ -238,7 +238,7 @@ class JobSteps:
         return {"stores": _without(job.stores, step.store), "failed": [*job.failed, step.store], "message": message}
 
     async def _register(self, step: ImportRegisters) -> Progress:
-        job = self._held(step.turn.job, step.turn.holder)
+        job = self._held_job(step.turn.job, step.turn.holder)
         is_new = job.steps < step.turn.number
         placed = job.placed
         try:
@@ -257,12 +257,12 @@ class JobSteps:
 
     def _append(self, txn: Txn, job: Job, _step: ImportRegisters) -> Fields:
         image = self._image(txn, job)
-        keys = [at["key"] for at in job.placed]
+        keys = [location["key"] for location in job.placed]
         staged = self._staged.get(job.uuid)
         self._quotas.check_size(txn, image["owner"], sum(location["size"] for location in job.placed))
         changes = _activation(job, image)
         if changes and job.method in WITH_STEPS:
-            changes.set.update(self._injected(job))
+            changes.set.update(self._injected_properties(job))
         position = self._images.append_update(
             txn, self._request(job), image, changes, add_locations=job.placed, conditional=False
         )
@@ -272,7 +272,7 @@ class JobSteps:
             self._staged.discard(txn, job.uuid)
         return {"placed": [], "owned": job.owned + len(keys), "position": position, "registered": keys}
 
-    def _injected(self, job: Job) -> Fields:
+    def _injected_properties(self, job: Job) -> Fields:
         """Return the properties that the operator's settings inject into the imported image, unless the client is
         exempt.
 

@@ -24,7 +24,7 @@ from zonegw.imports.workspace import Ended, ImportEnvironment, Workspace
 # The disk formats that are converted, with QEMU's names. An ISO is no disk, and ploop has no inspector.
 DRIVERS = {"raw": "raw", "qcow2": "qcow2", "vmdk": "vmdk", "vdi": "vdi", "vhd": "vpc", "vhdx": "vhdx"}
 # The acceptable exit codes of `qemu-img check`: no errors, only leaked clusters, a format without checks.
-_SOUND = (0, 3, 63)
+_CHECK_OK_STATUSES = (0, 3, 63)
 # The input and output of qemu-img are always inspected, regardless of the exceptions in [inspection].
 _STRICT = InspectionRules()
 
@@ -45,18 +45,18 @@ class Preparation:
     """
 
     def __init__(
-        self, shop: ImportEnvironment, quota: Allowance | None, meter: Meter, sha512: str, staged: Data
+        self, environment: ImportEnvironment, quota: Allowance | None, meter: Meter, sha512: str, staged: Data
     ) -> None:
-        self._shop = shop
-        self._rules = shop.rules
+        self._environment = environment
+        self._rules = environment.rules
         self._meter = meter
-        self._space = Workspace(shop, _largest(shop, quota), meter)
+        self._workspace = Workspace(environment, _largest(environment, quota), meter)
         self._staged = self._data = staged
         self._sha512 = sha512
         self._path: str | None = None
 
     def close(self) -> None:
-        self._space.free()
+        self._workspace.free()
 
     async def run(self, formats: Formats, *, may_change: bool) -> Prepared:
         """Inspect the staged data and, if `may_change`, unpack and convert them as the settings require.
@@ -65,7 +65,7 @@ class Preparation:
         """
         disk = str(formats[0])
         wanted = self._rules.convert_to
-        rules = self._shop.inspection
+        rules = self._environment.inspection
         # Kernels, ramdisks and containers are used packed.
         if may_change and formats[1] in ("bare", "ovf") and disk not in ("aki", "ari"):
             if self._rules.unpack:
@@ -83,7 +83,7 @@ class Preparation:
     async def _inspect(self, rules: InspectionRules, formats: Formats) -> Inspection:
         self._meter.begin("inspecting")
         inspection = Inspection(rules, {"disk_format": formats[0], "container_format": formats[1]})
-        async with aclosing(self._data.whole(self._shop.limits.data_chunk_bytes)) as pieces:
+        async with aclosing(self._data.whole(self._environment.limits.data_chunk_bytes)) as pieces:
             async for _ in inspection.of(self._meter.counted(pieces)):
                 if inspection.decided:
                     break
@@ -94,7 +94,7 @@ class Preparation:
 
         Clients declare `raw` by default. A qcow2 file with that label would skip its conversion, and never boot.
         """
-        rules = self._shop.inspection
+        rules = self._environment.inspection
         if rules.allow_mismatch:
             return
         inspection = await self._inspect(rules, ("raw", "bare"))
@@ -114,7 +114,7 @@ class Preparation:
             self._meter.begin("verifying the staged data", self._staged.size)
             async with aclosing(self._verified()) as pieces:
                 if self._staged.file is None:  # other gateways of the group have them
-                    self._path = await self._space.copy_of(pieces)
+                    self._path = await self._workspace.copy_of(pieces)
                 else:
                     async for _ in pieces:
                         pass
@@ -123,63 +123,63 @@ class Preparation:
 
     async def _verified(self) -> AsyncGenerator[bytes]:
         digest = hashlib.sha512()
-        async with aclosing(self._staged.whole(self._shop.limits.data_chunk_bytes)) as pieces:
+        async with aclosing(self._staged.whole(self._environment.limits.data_chunk_bytes)) as pieces:
             async for piece in self._meter.counted(pieces):
                 await asyncio.to_thread(digest.update, piece)
                 yield piece
         if digest.hexdigest() != self._sha512:
             raise DataUnavailable("the staged data were damaged on the gateway's disk: import them again")
 
-    def _go_on_with(self, path: str) -> None:
-        self._data = self._space.data(path)
+    def _use_result(self, path: str) -> None:
+        self._data = self._workspace.data(path)
         self._path = path
-        self._space.free(but=path)
+        self._workspace.free(but=path)
 
     async def _unpack(self, disk: str) -> None:
         sector = await self._first_sector()
         for beginning, what, kind in PACKED:
             if kind in UNPACKERS and re.match(beginning, sector):
                 source = await self._file()
-                target = self._space.new()
+                target = self._workspace.new()
                 self._meter.begin("unpacking", 100)
-                ended = await self._space.run("unpack", kind, source, target)
+                ended = await self._workspace.run("unpack", kind, source, target)
                 if ended.status:
                     raise self._refusal(f"are {what}, and can't be unpacked", ended, kind)
-                self._go_on_with(target)
+                self._use_result(target)
         check_unpacked(await self._first_sector(), disk)
 
     async def _convert(self, disk: str, wanted: str) -> None:
         if shutil.which("qemu-img") is None:
             raise Unavailable("the data can't be converted: ask the operator to install qemu-img on the gateways")
         source = await self._file()
-        target = self._space.new()
+        target = self._workspace.new()
         self._meter.begin(f"converting from {disk} to {wanted}", 100)
-        found = json.loads(await self._qemu("info", disk, "--output=json", source))
-        details = found.get("format-specific", {}).get("data", {})
+        info = json.loads(await self._run_qemu_img("info", disk, "--output=json", source))
+        details = info.get("format-specific", {}).get("data", {})
         is_split = any(extent["filename"] != source for extent in details.get("extents", ()))
         # QEMU would read a differencing VHD as if its parent were empty.
         has_parent = disk == "vhd" and re.match(rb"(?s)conectix.{52}\0\0\0\x04", await self._first_sector())
-        if "backing-filename" in found or "data-file" in details or is_split or has_parent:
+        if "backing-filename" in info or "data-file" in details or is_split or has_parent:
             raise BadRequest(f"The data are {disk} and refer to other files: merge them into one, and import that")
-        if found.get("encrypted"):
+        if info.get("encrypted"):
             raise BadRequest(f"The data are encrypted {disk}, which can't be converted: upload them without an import")
-        if wanted == "raw" and found["virtual-size"] > self._space.largest.size:
-            raise BodyTooLarge(self._space.largest.refusal)
-        await self._qemu("check", disk, source)  # `convert` reads zeros where a file is truncated
+        if wanted == "raw" and info["virtual-size"] > self._workspace.largest.size:
+            raise BodyTooLarge(self._workspace.largest.refusal)
+        await self._run_qemu_img("check", disk, source)  # `convert` reads zeros where a file is truncated
         if disk != "raw":
-            ended = await self._space.run("whole", DRIVERS[disk], source)
+            ended = await self._workspace.run("whole", DRIVERS[disk], source)
             if ended.status:
                 raise self._refusal(f"can't be converted from {disk}", ended, "qemu-img map")
-        await self._qemu("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
-        self._go_on_with(target)
+        await self._run_qemu_img("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
+        self._use_result(target)
 
-    async def _qemu(self, command: str, disk: str, *arguments: str) -> bytes:
+    async def _run_qemu_img(self, command: str, disk: str, *arguments: str) -> bytes:
         """Run a `qemu-img` command with the explicit input format `disk`, and return its output.
 
         QEMU must never guess a format. Raises BadRequest if the command fails.
         """
-        ended = await self._space.run("run", "qemu-img", command, "-f", DRIVERS[disk], *arguments)
-        if ended.status not in (_SOUND if command == "check" else (0,)):
+        ended = await self._workspace.run("run", "qemu-img", command, "-f", DRIVERS[disk], *arguments)
+        if ended.status not in (_CHECK_OK_STATUSES if command == "check" else (0,)):
             raise self._refusal(f"can't be converted from {disk}", ended, f"qemu-img {command}")
         return ended.output
 
@@ -188,10 +188,10 @@ class Preparation:
         return BadRequest(f"The data {what}: {complaint.rstrip('.')}. Try `{command}` on the file; nothing was kept")
 
 
-def _largest(shop: ImportEnvironment, quota: Allowance | None) -> Allowance:
+def _largest(environment: ImportEnvironment, quota: Allowance | None) -> Allowance:
     size, key = min(
-        (shop.rules.result_max_bytes, "import.result_max_bytes"),
-        (shop.limits.image_max_bytes, "limits.image_max_bytes"),
+        (environment.rules.result_max_bytes, "import.result_max_bytes"),
+        (environment.limits.image_max_bytes, "limits.image_max_bytes"),
     )
     if quota is not None and quota.size < size:
         return Allowance(max(quota.size, 0), quota.refusal)

@@ -116,7 +116,7 @@ class Import:
             raise NotFound("the image was deleted")
         return cast("Image", self._progress.image)
 
-    def _turn(self) -> steps.Turn:
+    def _next_step_id(self) -> steps.Turn:
         self._number = max(self._number, self.job.steps) + 1
         return steps.Turn(self.job.id, self._ingest.transfers.name, self._number)
 
@@ -131,21 +131,21 @@ class Import:
         try:
             async with places.place(self.job.project):
                 with suppress(LeaseLost, ZoneRetired):
-                    await self._finish(await self._problem())
+                    await self._finish(await self._attempt())
         except asyncio.CancelledError:
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(self._limits.shutdown_grace_s):
-                    await self._report(steps.ImportPauses(self._turn(), self._has_begun))
+                    await self._report(steps.ImportPauses(self._next_step_id(), self._has_begun))
             raise
 
-    async def _problem(self) -> str:
+    async def _attempt(self) -> str:
         """Carry out the job, and return the failure message for its client, or an empty string after success."""
         message = reason = ""
         showing = asyncio.create_task(self._show_progress())
         try:
-            await self._report(steps.ImportBegins(self._turn()))
+            await self._report(steps.ImportBegins(self._next_step_id()))
             self._has_begun = True
-            await self._carry_out_patiently()
+            await self._carry_out_with_retries()
         except LeaseLost:
             raise
         except GatewayError as error:
@@ -174,14 +174,14 @@ class Import:
     async def _finish(self, problem: str) -> None:
         while True:
             try:
-                return await self._report(steps.ImportEnds(self._turn(), problem))
+                return await self._report(steps.ImportEnds(self._next_step_id(), problem))
             except (LeaseLost, ZoneRetired):
                 raise
             except GatewayError as error:
                 logger.warning("the result of import %s can't be recorded now, will retry: %s", self.job.id, error)
                 await asyncio.sleep(self._limits.retry_delay_max_s)
 
-    async def _carry_out_patiently(self) -> None:
+    async def _carry_out_with_retries(self) -> None:
         """Carry out the job, and retry for up to `import_wait_max_s` while other gateways of the group are unreachable.
 
         They may just be restarting, and a failure would discard the staged data.
@@ -216,7 +216,7 @@ class Import:
                     raise
                 problem = error
                 _log(self.job, "failed", store=store, reason=str(error))
-                await self._report(steps.ImportSkips(self._turn(), store, error.message))
+                await self._report(steps.ImportSkips(self._next_step_id(), store, error.message))
             if not self.job.must_succeed:
                 await self._register()
         await self._register()
@@ -235,18 +235,18 @@ class Import:
         self._meter.begin("downloading")
         async with self._ingest.arrival() as arrival:
             await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, None))
-            async with aclosing(await self._at(uri)) as body:
+            async with aclosing(await self._open_uri(uri)) as body:
                 placed = await arrival.write(self._while_wanted(body), f"project {self.job.project}")
-            self._progress = await arrival.finish(steps.ImportStaged(self._turn(), placed))
+            self._progress = await arrival.finish(steps.ImportStaged(self._next_step_id(), placed))
 
-    async def _at(self, uri: str) -> AsyncGenerator[bytes]:
+    async def _open_uri(self, uri: str) -> AsyncGenerator[bytes]:
         runner = self._runner
         if self.job.method == WEB_DOWNLOAD or is_web(uri):
             return runner.web.read(uri)
         data = await runner.data.at(runner.images.policy.recognise(self.job.who), uri)
         return data.whole(self._limits.data_chunk_bytes)
 
-    async def _source(self, image: Image) -> AsyncGenerator[bytes]:
+    async def _open_source(self, image: Image) -> AsyncGenerator[bytes]:
         """Open the data to import: the unpacked or converted data if any, else the staged data, else the image's
         own.
         """
@@ -277,13 +277,13 @@ class Import:
         self._preparation = Preparation(runner.environment, quota, self._meter, staged["sha512"], data)
         formats = self._image["disk_format"], self._image["container_format"]
         prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
-        await self._report(steps.ImportInspected(self._turn(), prepared.formats, prepared.virtual_size))
+        await self._report(steps.ImportInspected(self._next_step_id(), prepared.formats, prepared.virtual_size))
         self._changed = prepared.changed
 
     async def _verify(self, verifier: Verifier) -> None:
         """Verify the data as they will be stored, because Nova and Cinder get those. Raises BadRequest."""
         self._meter.begin("verifying the signature")
-        async with aclosing(await self._source(self._image)) as body:
+        async with aclosing(await self._open_source(self._image)) as body:
             await verifier.verify_all(self._while_wanted(body))
 
     async def _place(self, store: str) -> None:
@@ -291,7 +291,7 @@ class Import:
         staged = self._progress.staged
         is_final = staged and self._changed is None and not self._ingest.transfers.own.deduplicates(staged["store"])
         if staged is not None and is_final and store == store_name(staged):
-            await self._report(steps.ImportPlaced(self._turn(), store, staged))
+            await self._report(steps.ImportPlaced(self._next_step_id(), store, staged))
             return
         if self.job.method == COPY_IMAGE and await self._copy(store):
             return
@@ -317,13 +317,13 @@ class Import:
             self._meter.begin(f"writing to store {store}", size)
             placed = await copier.order(grant.target, arrival.ticket.key, self.job.uuid) if may_order else None
             if placed is None:
-                async with aclosing(await self._source(image)) as body:
+                async with aclosing(await self._open_source(image)) as body:
                     placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
             if staged is None:
                 check_copy(image, placed)
             elif self._changed is None and staged["sha512"] != placed["sha512"]:
                 raise DataUnavailable("the source's bytes do not match their sha512: the copy is dropped")
-            self._progress = await arrival.finish(steps.ImportPlaced(self._turn(), store, placed))
+            self._progress = await arrival.finish(steps.ImportPlaced(self._next_step_id(), store, placed))
 
     async def _copy(self, store: str) -> bool:
         """Let the copier copy the image into `store`. Return False if the caller must write the data itself.
@@ -343,12 +343,12 @@ class Import:
         except UnknownStep:
             return False
         with suppress(UnknownStep):
-            await self._report(steps.ImportCopied(self._turn(), store))
+            await self._report(steps.ImportCopied(self._next_step_id(), store))
         return True
 
     async def _register(self) -> None:
         if self.job.placed:
-            await self._report(steps.ImportRegisters(self._turn()))
+            await self._report(steps.ImportRegisters(self._next_step_id()))
 
 
 def is_web(uri: str) -> bool:

@@ -21,10 +21,10 @@ class Importing(Subsystem):
         jobs = images.activity.jobs
         self._db = db
         web = WebDownload(rules.web, limits)
-        place = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.give_way)
+        environment = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.give_way)
         self.imports = Imports(images, data.image_data, blobs.ingest, data.stores, web, rules)
         self.runner = Runner(
-            db.store, images, jobs, blobs.ingest, blobs.reader, data.image_data, web, limits, copier, place
+            db.store, images, jobs, blobs.ingest, blobs.reader, data.image_data, web, limits, copier, environment
         )
         blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
 

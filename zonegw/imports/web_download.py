@@ -42,7 +42,7 @@ LOOKUPS_MAX = 64
 _resolver = Resolver(names_max=LOOKUPS_MAX, serves_stale=False, flags=0)
 # Well-known prefix of NAT64: the last 32 bits are an IPv4 address.
 NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
-_MAY_BE_CUT = "the data may be incomplete; try again, or use a server that sends Content-Length"
+_MAY_BE_TRUNCATED = "the data may be incomplete; try again, or use a server that sends Content-Length"
 
 
 def is_internal(address: Address) -> bool:
@@ -134,17 +134,17 @@ class WebDownload:
         deadline = asyncio.get_running_loop().time() + self._limits.web_download_max_s
         size = 0
         try:
-            async with self._answer(self.check(uri), deadline) as answer:
-                self._check_announced(answer.response)
-                _check_coding(answer)
-                async with aclosing(self._body(answer, deadline)) as pieces:
+            async with self._get(self.check(uri), deadline) as download:
+                self._check_announced(download.response)
+                _check_coding(download)
+                async with aclosing(self._body(download, deadline)) as pieces:
                     async for piece in pieces:
                         size += len(piece)
                         yield piece
             if not size:
                 raise DataUnavailable(f"{uri} answered without any data: check the URL")
-            if answer.ends_with_connection and answer.url.scheme == "http":
-                await self._confirm(answer.url, size, deadline)
+            if download.ends_with_connection and download.url.scheme == "http":
+                await self._confirm(download.url, size, deadline)
         except TimeoutError as error:
             raise DataUnavailable(f"{uri} took too long") from error
         # The text of these two has the proxy's address and password.
@@ -155,33 +155,33 @@ class WebDownload:
         except (aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"{uri} can't be fetched: {_short(error)}") from error
 
-    async def _body(self, answer: "_Answer", deadline: float) -> AsyncGenerator[bytes]:
+    async def _body(self, download: "_Download", deadline: float) -> AsyncGenerator[bytes]:
         idle_s = self._limits.web_idle_max_s
         rate = self._limits.transfer_bytes_per_s_min
-        async with aclosing(incoming(answer.response.content.readany, idle_s, rate)) as pieces:
+        async with aclosing(incoming(download.response.content.readany, idle_s, rate)) as pieces:
             while piece := await _next(pieces, deadline):
                 yield piece
-        if answer.ends_with_connection and not answer.has_ended_properly:
-            raise DataUnavailable(f"{answer.url} broke the connection off: {_MAY_BE_CUT}")
+        if download.ends_with_connection and not download.has_ended_properly:
+            raise DataUnavailable(f"{download.url} broke the connection off: {_MAY_BE_TRUNCATED}")
 
     async def _confirm(self, url: URL, size: int, deadline: float) -> None:
         """Confirm with a second request that the URL has exactly `size` bytes. Raises DataUnavailable.
 
         A server that doesn't support ranges sends all the data again.
         """
-        async with self._answer(url, deadline, start=size) as answer:
-            if answer.response.status == 416:
+        async with self._get(url, deadline, start=size) as download:
+            if download.response.status == 416:
                 return
-            found = answer.response.content_length or 0
-            if answer.response.status == 200 and not found:
-                async with aclosing(self._body(answer, deadline)) as pieces:
-                    while found <= size and (piece := await anext(pieces, b"")):
-                        found += len(piece)
-            if (answer.response.status, found) != (200, size):
-                raise DataUnavailable(f"{url} did not confirm that it has only {size} bytes: {_MAY_BE_CUT}")
+            length = download.response.content_length or 0
+            if download.response.status == 200 and not length:
+                async with aclosing(self._body(download, deadline)) as pieces:
+                    while length <= size and (piece := await anext(pieces, b"")):
+                        length += len(piece)
+            if (download.response.status, length) != (200, size):
+                raise DataUnavailable(f"{url} did not confirm that it has only {size} bytes: {_MAY_BE_TRUNCATED}")
 
     @asynccontextmanager
-    async def _answer(self, url: URL, deadline: float, start: int = 0) -> AsyncIterator["_Answer"]:
+    async def _get(self, url: URL, deadline: float, start: int = 0) -> AsyncIterator["_Download"]:
         """GET the URL, follow and check its redirects, and yield the final response.
 
         With `start`, the bytes from that offset on are requested, and any status is accepted. Otherwise it must be 200.
@@ -198,13 +198,13 @@ class WebDownload:
                         response = await session.get(url, headers=headers, allow_redirects=False)
                         self._check_peer(response)
                     else:
-                        response = await self._by_proxy(session, url, headers, proxy)
+                        response = await self._get_by_proxy(session, url, headers, proxy)
                 async with response:
                     target = response.headers.get("Location") if response.status in REDIRECTS else None
                     if not target:
                         if response.status != 200 and not start:
                             raise DataUnavailable(f"{url} answered {response.status}")
-                        yield _Answer(url, response, connector.ending)
+                        yield _Download(url, response, connector.ending)
                         return
             url = self.check(_joined(url, target))
         raise DataUnavailable(f"{url} redirects more than {self._limits.web_redirects_max} times")
@@ -227,7 +227,7 @@ class WebDownload:
             headers={"Accept-Encoding": "identity", "User-Agent": "zonegw"},
         )
 
-    async def _by_proxy(
+    async def _get_by_proxy(
         self, session: aiohttp.ClientSession, url: URL, headers: dict[str, str], proxy: URL
     ) -> aiohttp.ClientResponse:
         get = partial(
@@ -237,13 +237,13 @@ class WebDownload:
             server_hostname=url.raw_host if url.scheme == "https" else None,
             allow_redirects=False,
         )
-        *others, last = await self._for_proxy(url)
+        *others, last = await self._urls_for_proxy(url)
         for target in others:
             with suppress(aiohttp.ClientHttpProxyError):
                 return await get(target)
         return await get(last)
 
-    async def _for_proxy(self, url: URL) -> list[URL]:
+    async def _urls_for_proxy(self, url: URL) -> list[URL]:
         """Return the URLs to request from the HTTP proxy, one for each checked address of the host.
 
         Given a name, the proxy would resolve it again and could get an internal address. So only a host in
@@ -317,7 +317,7 @@ class _Connector(HttpConnector):
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _Download:
     url: URL
     response: aiohttp.ClientResponse
     ending: Ending
@@ -332,18 +332,18 @@ class _Answer:
         return self.ending.tls.is_ended if isinstance(self.ending.tls, _Tls) else not self.ending.is_broken
 
 
-def _check_coding(answer: _Answer) -> None:
+def _check_coding(download: _Download) -> None:
     """Raise DataUnavailable if the server has compressed the response, so that the body is not the file itself.
 
     Content-Encoding is ignored for names such as NAME.gz, which servers also label as encoded. Unknown encodings are
     ignored too, because object stores repeat whatever the uploader wrote into that header.
     """
-    headers = answer.response.headers
+    headers = download.response.headers
     codings = headers.get("Transfer-Encoding", "")
-    if not answer.url.path.endswith((".gz", ".tgz", ".zst")):
+    if not download.url.path.endswith((".gz", ".tgz", ".zst")):
         codings += f" {headers.get('Content-Encoding', '')}"
     if found := re.search(r"\b(gzip|deflate|compress|br|zstd)\b", codings.lower()):
-        raise DataUnavailable(f"{answer.url} sends the file compressed with {found[0]}: download it, then upload it")
+        raise DataUnavailable(f"{download.url} sends the file compressed with {found[0]}: download it, then upload it")
 
 
 def _joined(url: URL, target: str) -> str:

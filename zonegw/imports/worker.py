@@ -38,7 +38,9 @@ def _gzip(file: BinaryIO) -> Iterator[bytes]:
 
 def _zip(file: BinaryIO) -> Iterator[bytes]:
     archive = zipfile.ZipFile(file)
-    members = [one for one in archive.infolist() if not one.is_dir() and not one.filename.startswith("__MACOSX/")]
+    members = [
+        entry for entry in archive.infolist() if not entry.is_dir() and not entry.filename.startswith("__MACOSX/")
+    ]
     if len(members) != 1:
         raise ValueError(f"the archive has {len(members)} files, and must have the disk image alone")
     if members[0].flag_bits & 1:

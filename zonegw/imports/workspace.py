@@ -29,10 +29,10 @@ from zonegw.imports.meter import Meter
 from zonegw.stores.sparse import write_sparse
 
 # The interval of the free-space checks. It is so short that no disk fills its reserve in between.
-_LOOK_S = 0.05
+_POLL_S = 0.05
 # How much of the end of a child's output is kept.
 _OUTPUT_MAX_BYTES = 64 << 10
-_NO_ROOM = "the gateway has no room to unpack or convert the data (import.work_directory): try again later"
+_NO_SPACE = "the gateway has no room to unpack or convert the data (import.work_directory): try again later"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +69,15 @@ class Workspace:
     Methods can raise OSError.
     """
 
-    def __init__(self, shop: ImportEnvironment, largest: Allowance, meter: Meter) -> None:
-        self._shop = shop
+    def __init__(self, environment: ImportEnvironment, largest: Allowance, meter: Meter) -> None:
+        self._environment = environment
         self.largest = largest
         self.meter = meter
         self._files: dict[str, IO[bytes]] = {}
 
     def new(self) -> str:
-        self._shop.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file = tempfile.TemporaryFile(dir=self._shop.directory, buffering=0)  # noqa: SIM115
+        self._environment.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = tempfile.TemporaryFile(dir=self._environment.directory, buffering=0)  # noqa: SIM115
         path = f"/dev/fd/{file.fileno()}"
         self._files[path] = file
         return path
@@ -86,7 +86,7 @@ class Workspace:
         path = self.new()
         file = self._files[path]
         async for piece in pieces:
-            self._check_room()
+            self._check_free_space()
             # With a descriptor of its own, since the thread may outlive the file.
             await asyncio.shield(asyncio.to_thread(_append, os.dup(file.fileno()), piece))
         return path
@@ -95,8 +95,8 @@ class Workspace:
         file = self._files[path]
 
         async def read(start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-            for at in range(start, end, chunk_bytes):
-                yield await asyncio.to_thread(os.pread, file.fileno(), min(chunk_bytes, end - at), at)
+            for offset in range(start, end, chunk_bytes):
+                yield await asyncio.to_thread(os.pread, file.fileno(), min(chunk_bytes, end - offset), offset)
 
         return Data(os.fstat(file.fileno()).st_size, read)
 
@@ -105,18 +105,18 @@ class Workspace:
         for path in self._files.keys() - {but}:
             asyncio.get_running_loop().run_in_executor(None, self._files.pop(path).close)
 
-    def _check_room(self) -> None:
+    def _check_free_space(self) -> None:
         """Raise StorageFull if the work directory has less than twice the disk reserve free, after trying to free
         space.
 
         So imports fail well before the gateway refuses other writes.
         """
-        directory = self._shop.directory
-        wanted = 2 * self._shop.limits.disk_reserve_bytes
+        directory = self._environment.directory
+        wanted = 2 * self._environment.limits.disk_reserve_bytes
         if free_bytes(directory) < wanted:
-            self._shop.make_room(directory, 2 * wanted)
+            self._environment.make_room(directory, 2 * wanted)
             if free_bytes(directory) < wanted:
-                raise StorageFull(_NO_ROOM)
+                raise StorageFull(_NO_SPACE)
 
     async def run(self, *arguments: str) -> Ended:
         """Run `worker.py` with these arguments in a child process, and return its result.
@@ -126,12 +126,12 @@ class Workspace:
         """
         child = self._start(arguments)
         try:
-            async with asyncio.timeout(self._shop.rules.step_max_s):
+            async with asyncio.timeout(self._environment.rules.step_max_s):
                 ended = await self._watch(child)
         except TimeoutError:
             raise Unavailable(
-                f"{self.meter.activity} took more than {self._shop.rules.step_max_s:g} s (import.step_max_s): do it "
-                "before the import"
+                f"{self.meter.activity} took more than {self._environment.rules.step_max_s:g} s "
+                "(import.step_max_s): do it before the import"
             ) from None
         finally:
             if child.returncode is None:
@@ -141,7 +141,7 @@ class Workspace:
         if ended.status and os.strerror(errno.EFBIG) in ended.complaint:
             raise BodyTooLarge(self.largest.refusal)
         if ended.status and any(os.strerror(code) in ended.complaint for code in (errno.ENOSPC, errno.EDQUOT)):
-            raise StorageFull(_NO_ROOM)
+            raise StorageFull(_NO_SPACE)
         return ended
 
     def _start(self, arguments: tuple[str, ...]) -> subprocess.Popen[bytes]:
@@ -164,18 +164,18 @@ class Workspace:
         output = errors = b""
         while True:
             status = child.poll()
-            output = _with_more(output, child.stdout)
-            errors = _with_more(errors, child.stderr)
+            output = _read_more(output, child.stdout)
+            errors = _read_more(errors, child.stderr)
             if status is not None:
                 complaint = errors.decode(errors="replace").strip().rpartition("\n")[2]
                 return Ended(status, output, complaint or "the program ended without a message")
-            self._check_room()
+            self._check_free_space()
             percentages = re.findall(rb"\((\d{1,3})\.\d+/100%\)", output[-64:])
             self.meter.reach(max(map(int, percentages), default=0))
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
 
-def _with_more(earlier: bytes, pipe: IO[bytes] | None) -> bytes:
+def _read_more(earlier: bytes, pipe: IO[bytes] | None) -> bytes:
     assert pipe is not None
     os.set_blocking(pipe.fileno(), False)
     return (earlier + (pipe.read(_OUTPUT_MAX_BYTES) or b""))[-_OUTPUT_MAX_BYTES:]

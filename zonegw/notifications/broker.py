@@ -105,17 +105,17 @@ def _parsed(text: str, rules: NotificationRules) -> list[URL]:
     entries = [entry.rpartition("@") for entry in hosts.split(",") if entry]
     is_one_word = text.isprintable() and " " not in text
     # Otherwise a part of a password could be taken for a host, and be shown.
-    is_clear = "@" not in vhost + query and len({at for _, at, _ in entries}) == 1
+    is_clear = "@" not in vhost + query and len({separator for _, separator, _ in entries}) == 1
     if scheme.lower() not in ("rabbit", "kombu") or not (is_one_word and is_clear):
         raise ValueError
-    scheme, usual = ("amqps", 5671) if rules.tls or rules.ca_file or rules.cert_file else ("amqp", 5672)
-    found = []
-    for login, _, place in entries:
-        host, port = split_address(place if ":" in place.rpartition("]")[2] else f"{place}:{usual}")
+    scheme, default_port = ("amqps", 5671) if rules.tls or rules.ca_file or rules.cert_file else ("amqp", 5672)
+    urls = []
+    for login, _, address in entries:
+        host, port = split_address(address if ":" in address.rpartition("]")[2] else f"{address}:{default_port}")
         user, _, password = map(unquote, login.partition(":"))
         url = URL.build(scheme=scheme, host=host, port=port).with_user(user or None).with_password(password or None)
-        found.append(url.with_path("/" + quote(unquote(vhost), safe=""), encoded=True).with_query(name="zonegw"))
-    return found
+        urls.append(url.with_path("/" + quote(unquote(vhost), safe=""), encoded=True).with_query(name="zonegw"))
+    return urls
 
 
 def _context(rules: NotificationRules) -> ssl.SSLContext:
@@ -223,7 +223,7 @@ class Broker:
             async with asyncio.timeout(CONFIRM_MAX_S):
                 for priority in {event.priority for event in events} - self._declared:
                     await self.declare(priority)
-                await asyncio.gather(*(self._publish(one, topic) for one in events for topic in self._rules.topics))
+                await asyncio.gather(*(self._publish(event, topic) for event in events for topic in self._rules.topics))
         except TimeoutError:
             if not self._connection.is_closed and await self._is_blocked():
                 raise ConnectionError("it lacks memory or disk space: see `rabbitmq-diagnostics alarms`") from None
@@ -242,14 +242,14 @@ class Broker:
         properties = spec.Basic.Properties(
             content_type="application/json", content_encoding="utf-8", delivery_mode=2, headers={}
         )
-        answer = await self._channel.basic_publish(
+        response = await self._channel.basic_publish(
             _body(event, topic, self._rules.publisher_id),
             exchange=self._rules.exchange,
             routing_key=f"{topic}.{event.priority}",
             properties=properties,
             mandatory=True,
         )
-        if not isinstance(answer, spec.Basic.Ack):
+        if not isinstance(response, spec.Basic.Ack):
             raise ConnectionError("no queue has taken a message")
 
 
@@ -257,7 +257,7 @@ def _body(event: Event, topic: str, publisher: str) -> bytes:
     """Encode an event as an oslo.messaging message. A resent event has the same IDs, so listeners can detect
     duplicates.
     """
-    at = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
+    timestamp = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
     message = {
         "message_id": event.id,
         "_unique_id": uuid5(UUID(event.id), topic).hex,
@@ -265,6 +265,6 @@ def _body(event: Event, topic: str, publisher: str) -> bytes:
         "event_type": event.type,
         "priority": event.priority.upper(),
         "payload": event.payload,
-        "timestamp": at.isoformat(" ", "microseconds"),
+        "timestamp": timestamp.isoformat(" ", "microseconds"),
     }
     return orjson.dumps({"oslo.version": "2.0", "oslo.message": orjson.dumps(message).decode()})

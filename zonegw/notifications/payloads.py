@@ -13,7 +13,7 @@ Payload = dict[str, Any]
 Described = Iterator[tuple[str, Payload]]
 
 _LIVE = {"deleted": False, "deleted_at": None}
-_OF_IMAGES = (
+_IMAGE_FIELDS = (
     "name",
     "status",
     "min_disk",
@@ -29,7 +29,7 @@ _OF_IMAGES = (
     "properties",
     "tags",
 )
-_OF_SCHEMAS = (
+_SCHEMA_FIELDS = (
     "type",
     "title",
     "description",
@@ -52,9 +52,9 @@ _PARTS = {
     "resource_type_associations": ("resource_type", ("prefix", "properties_target")),
     "objects": ("object", ("required", "description")),
     "tags": ("tag", ()),
-    "properties": ("property", _OF_SCHEMAS),
+    "properties": ("property", _SCHEMA_FIELDS),
 }
-_OF_TASK_STATUS = {"pending": "task.create", "processing": "task.processing"}
+_TASK_EVENT_TYPES = {"pending": "task.create", "processing": "task.processing"}
 
 
 def _time(at_us: int) -> str:
@@ -74,7 +74,7 @@ def image_id(image: Image) -> str:
 
 
 def image_payload(image: Image) -> Payload:
-    shown = {name: image.get(name) for name in _OF_IMAGES}
+    shown = {name: image.get(name) for name in _IMAGE_FIELDS}
     return {"id": image_id(image), **shown, "is_public": image["visibility"] == "public", **_times(image)}
 
 
@@ -106,16 +106,18 @@ def of_image(before: Image | None, after: Image | None, job: Job | None, now_us:
     if after["status"] == "active" and (before is None or before["status"] == "queued"):
         yield "image.activate", payload
     if before is not None:
-        if stores != _stores(before) or any(before.get(name) != after.get(name) for name in (*_OF_IMAGES, "os_hidden")):
+        if stores != _stores(before) or any(
+            before.get(name) != after.get(name) for name in (*_IMAGE_FIELDS, "os_hidden")
+        ):
             yield "image.update", payload
-        yield from _of_members(before, after, now_us)
+        yield from _member_events(before, after, now_us)
 
 
 def _stores(image: Image | None) -> set[str]:
     return set() if image is None else set(map(store_name, image["locations"]))
 
 
-def _of_members(before: Image, after: Image, now_us: int) -> Described:
+def _member_events(before: Image, after: Image, now_us: int) -> Described:
     old = before["members"]
     new = after["members"]
     for project, member in (old | new).items():
@@ -139,7 +141,7 @@ def of_task(job: Job, keep_us: int) -> Described:
         "expires_at": _time(job.updated_us + keep_us if job.done else job.updated_us),
         **_times({"created_at": job.created_us, "updated_at": job.updated_us}),
     }
-    yield _OF_TASK_STATUS.get(job.status, f"task.{job.status}"), payload
+    yield _TASK_EVENT_TYPES.get(job.status, f"task.{job.status}"), payload
     if job.done:  # Glance sends it last, with the task as it was created
         yield "task.run", payload | {"status": "pending"}
 
@@ -165,16 +167,16 @@ def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now
         old = _items(before, part)
         new = _items(after, part)
         if action not in ("delete_metadef_namespace", "delete_metadef_tags"):
-            yield from _of_items(after, part, old, new, action, now_us)
+            yield from _item_events(after, part, old, new, action, now_us)
         elif old != new:
             yield f"metadef_namespace.delete_{part}", payload
 
 
 def _items(metadef: Metadef | None, part: str) -> dict[str, Payload]:
-    return {one["name"]: one for one in metadefs.items(metadef["definition"], part)} if metadef else {}
+    return {item["name"]: item for item in metadefs.items(metadef["definition"], part)} if metadef else {}
 
 
-def _of_items(
+def _item_events(
     metadef: Metadef, part: str, old: dict[str, Payload], new: dict[str, Payload], action: str, now_us: int
 ) -> Described:
     kind = f"metadef_{_PARTS[part][0]}"
@@ -195,5 +197,7 @@ def _item(metadef: Metadef, part: str, item: Payload) -> Payload:
     payload |= {field: item.get(field) for field in _PARTS[part][1]}
     if part == "objects":
         schemas = metadefs.items(item, "properties")
-        payload["properties"] = [{field: one.get(field) or None for field in ("name", *_OF_SCHEMAS)} for one in schemas]
+        payload["properties"] = [
+            {field: schema.get(field) or None for field in ("name", *_SCHEMA_FIELDS)} for schema in schemas
+        ]
     return payload | (_LIVE if part == "properties" else _times(metadef))

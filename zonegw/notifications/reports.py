@@ -52,7 +52,7 @@ class Reports:
         self._waiting: list[Event] = []
         self._dropped = 0
         self._added = asyncio.Event()
-        self._passing = asyncio.Lock()
+        self._forwarding = asyncio.Lock()
 
     def event(self, event_type: str, payload: Payload | str, priority: str = "info", awaits: int = 0) -> Event:
         """Create an event with the current time, and translate its project IDs to those of this zone's Keystone."""
@@ -81,17 +81,17 @@ class Reports:
         while True:
             await self._added.wait()
             with suppress(GatewayError):
-                await self._pass_on(ask)
+                await self._forward(ask)
             await asyncio.sleep(_PAUSE_S)
 
     async def finish(self, ask: Ask) -> None:
         """Make a last, time-limited attempt to forward the buffered events to the leader before the gateway stops."""
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_LAST_TRY_S):
-                await self._pass_on(ask)
+                await self._forward(ask)
 
-    async def _pass_on(self, ask: Ask) -> None:
-        async with self._passing:
+    async def _forward(self, ask: Ask) -> None:
+        async with self._forwarding:
             while self._waiting:
                 sizes = accumulate(len(msgspec.msgpack.encode(event)) for event in self._waiting[:_BATCH_MAX])
                 count = max(1, sum(size <= _BATCH_MAX_BYTES for size in sizes))

@@ -26,7 +26,7 @@ UNDER_WAY = ("saving", "uploading", "importing")
 HASHES = ("checksum", "os_hash_value")
 OF_DATA = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 # Keys that describe the service, its stores or its running imports, and not the image.
-_OF_SERVICE = {
+_SERVICE_KEYS = {
     "self",
     "file",
     "schema",
@@ -40,9 +40,9 @@ _OF_SERVICE = {
     "os_glance_parked",
     "os_glance_listed_in",
 }
-_NO_PROPERTIES = _OF_SERVICE | {"id", "status", "tags", *TIMES, *SETTABLE, *OF_DATA}
+_NO_PROPERTIES = _SERVICE_KEYS | {"id", "status", "tags", *TIMES, *SETTABLE, *OF_DATA}
 # Imported, but not compared: a copy between stores changes them here.
-_OF_LAST_IMPORT = ("os_glance_importing_to_stores", "os_glance_failed_import")
+_IMPORT_STATE_KEYS = ("os_glance_importing_to_stores", "os_glance_failed_import")
 # What an older Glance lacks, or has as null.
 _DEFAULTS = {"min_disk": 0, "min_ram": 0, "protected": False, "os_hidden": False}
 _SHOWN_CHARS_MAX = 60
@@ -68,7 +68,7 @@ def record_of(image: Document, members: list[Document]) -> Document:
         **_times(image),
         "tags": sorted(image["tags"]),
         "properties": properties_of(image),
-        "members": {one["member_id"]: {"status": one["status"], **_times(one)} for one in members},
+        "members": {member["member_id"]: {"status": member["status"], **_times(member)} for member in members},
     }
 
 
@@ -90,7 +90,10 @@ def updated_us(image: Document) -> int:
 
 def _times(document: Document) -> dict[str, int]:
     moments = {name: datetime.fromisoformat(document[name] or document["created_at"]) for name in TIMES}
-    return {name: int(at.replace(tzinfo=at.tzinfo or UTC).timestamp()) * 1_000_000 for name, at in moments.items()}
+    return {
+        name: int(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()) * 1_000_000
+        for name, moment in moments.items()
+    }
 
 
 def mark_of(record: Document) -> str:
@@ -110,9 +113,13 @@ def is_marked(image: Document, mark: str) -> bool:
 def fields_of(image: Document, members: list[Document], without: Collection[str] = ()) -> Document:
     """Flatten an image and its members into the fields to compare, keyed by the names that reports use."""
     fields = {**_attributes(image), **{name: image[name] for name in ("id", *TIMES)}, "tags": sorted(image["tags"])}
-    fields |= {f"property {name}": value for name, value in properties_of(image).items() if name not in _OF_LAST_IMPORT}
-    for one in members:
-        fields[f"member {one['member_id']}"] = " ".join(one[name] for name in ("status", *TIMES) if name not in without)
+    fields |= {
+        f"property {name}": value for name, value in properties_of(image).items() if name not in _IMPORT_STATE_KEYS
+    }
+    for member in members:
+        fields[f"member {member['member_id']}"] = " ".join(
+            member[name] for name in ("status", *TIMES) if name not in without
+        )
     return {name: value for name, value in fields.items() if name not in without}
 
 
@@ -133,12 +140,12 @@ def differences(in_glance: Document, here: Document) -> list[str]:
 
 def definition_of(namespace: Document) -> Document:
     """Normalize a namespace of metadata definitions: drop the fields that the API adds, and sort its lists by name."""
-    definition = _written(namespace)
+    definition = _without_api_fields(namespace)
     for part in definition.keys() & {"objects", "tags", "resource_type_associations"}:
-        definition[part] = sorted(map(_written, definition[part]), key=lambda item: item["name"])
+        definition[part] = sorted(map(_without_api_fields, definition[part]), key=lambda item: item["name"])
     return definition
 
 
-def _written(document: Document) -> Document:
+def _without_api_fields(document: Document) -> Document:
     added = ("namespace", "self", "schema", *TIMES)
     return {name: value for name, value in document.items() if name not in added and value is not None}

@@ -44,10 +44,10 @@ def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
         gateway.ask("finished")
     lent = {name for image in gateway.listed("catalogue") for name in image["named_after_others"]}
     for batch in batches(gateway.listed("unfinished")):
-        items = [one | {"is_lent": one["uuid"].lower() in lent} for one in batch]
-        for one, result in zip(batch, gateway.each("finish", items, dry_run=dry_run), strict=True):
-            report.add(one["uuid"], result)
-            report.problem(one["uuid"], *result.get("problems", ()))
+        items = [entry | {"is_lent": entry["uuid"].lower() in lent} for entry in batch]
+        for entry, result in zip(batch, gateway.each("finish", items, dry_run=dry_run), strict=True):
+            report.add(entry["uuid"], result)
+            report.problem(entry["uuid"], *result.get("problems", ()))
     gateway.ask("settle")
 
 
@@ -58,7 +58,7 @@ def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> Non
     here to Glance stay, and a later import will find them.
     """
     states = gateway.states()
-    staying = {one["uuid"] for one in gateway.listed("unfinished") if one.get("exported")}
+    staying = {entry["uuid"] for entry in gateway.listed("unfinished") if entry.get("exported")}
     for uuid, state in states.items():
         if state != "imported" and not force:
             advice = "so nothing was undone: run `zonegw glance export --delete` first, or give that up with --force"

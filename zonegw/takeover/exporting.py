@@ -58,23 +58,23 @@ class Export:
         if self._report.problems:
             raise GlanceError("nothing was exported, since a change of an image can remove its hidden properties")
         self._read_imports()
-        chosen = only or (one["uuid"] for one in self._gateway.listed("catalogue") if one["is_of_zone"])
+        chosen = only or (entry["uuid"] for entry in self._gateway.listed("catalogue") if entry["is_of_zone"])
         for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):
             shown = zip(uuids, self._gateway.each("show", uuids), strict=True)
-            self._glance.each(lambda pair: self._image(*pair), shown)
+            self._glance.each(lambda pair: self._export_image(*pair), shown)
         self._read_imports()  # users may have deleted images meanwhile
         deleted = [uuid for uuid in map(str.lower, only or self._imports) if self._state(uuid) == "deleted"]
         listed = self._gateway.listed("catalogue") if deleted and delete else ()
-        users = {tuple(place): one["uuid"] for one in listed for place in one["objects"]}
+        users = {tuple(place): entry["uuid"] for entry in listed for place in entry["objects"]}
         for uuid in deleted:
             with self._report.about(uuid):
-                self._deleted(uuid, users, delete)
+                self._export_deletion(uuid, users, delete)
         if not only:
             for page in self._glance.pages():
-                self._leftovers([image["id"] for image in page if not self._state(image["id"])])
+                self._report_leftovers([image["id"] for image in page if not self._state(image["id"])])
         self._gateway.ask("settle")
 
-    def _leftovers(self, uuids: list[str]) -> None:
+    def _report_leftovers(self, uuids: list[str]) -> None:
         """Report Glance's untracked images whose UUID belongs to an image that was deleted here.
 
         They are never deleted in Glance, because nothing proves that they are the same images.
@@ -87,14 +87,14 @@ class Export:
     def _read_imports(self) -> None:
         self._gateway.ask("settle")
         self._imports = {
-            one["uuid"].lower(): one if one["state"] == "deleted" else one | {"locations": []}
-            for one in self._gateway.listed("unfinished")
+            entry["uuid"].lower(): entry if entry["state"] == "deleted" else entry | {"locations": []}
+            for entry in self._gateway.listed("unfinished")
         }
 
     def _state(self, uuid: str) -> str | None:
         return self._imports.get(uuid.lower(), {}).get("state")
 
-    def _deleted(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
+    def _export_deletion(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
         """Delete in Glance an image that was deleted here, if `delete` is set and that is safe; else report why it
         stays.
 
@@ -102,8 +102,8 @@ class Export:
         """
         glance = self._glance
         report = self._report
-        one = self._imports[uuid]
-        places = ((at["store"], keys.name_of(at["key"])) for at in one["locations"])
+        entry = self._imports[uuid]
+        places = ((location["store"], keys.name_of(location["key"])) for location in entry["locations"])
         there = glance.image(uuid) or glance.image(uuid.upper())
         if there and not delete:
             advice = "--delete deletes it in Glance too, and --waive leaves it there"
@@ -121,9 +121,9 @@ class Export:
             if there:
                 report.done(uuid, "deleted")
             # Both sides agree now, and Glance removes the data that it had.
-            list(self._gateway.each("finish", [one | {"locations": [], "is_lent": False}], dry_run=self._dry_run))
+            list(self._gateway.each("finish", [entry | {"locations": [], "is_lent": False}], dry_run=self._dry_run))
 
-    def _image(self, uuid: str, here: Document) -> None:
+    def _export_image(self, uuid: str, here: Document) -> None:
         report = self._report
         image = here["image"]
         if image is None:
@@ -140,9 +140,9 @@ class Export:
                 advice = "give one of the images a new UUID, or use --waive"
                 report.failed(uuid, "failed", f"Glance has other data under this UUID, and was left as it is: {advice}")
             elif different and not self._overwrites and self._is_changed_there_only(there, here):
-                self._leave(uuid, different, is_merged=bool(there) and not here["is_home"])
+                self._report_skipped(uuid, different, is_merged=bool(there) and not here["is_home"])
             else:
-                left = [] if self._dry_run else self._bring(there, here, is_different=bool(different))
+                left = [] if self._dry_run else self._create_or_update(there, here, is_different=bool(different))
                 if left:
                     report.failed(uuid, "different", f"{'; '.join(left)}: fix that and export again, or use --waive")
                 elif there is None:
@@ -163,7 +163,7 @@ class Export:
     def _record(self, there: Document) -> Document:
         return record_of(there, self._glance.members(there))
 
-    def _leave(self, uuid: str, different: list[str], *, is_merged: bool) -> None:
+    def _report_skipped(self, uuid: str, different: list[str], *, is_merged: bool) -> None:
         """Report an image that differs in Glance but is not exported, because no user has changed it here."""
         if is_merged:
             self._report.done(uuid, "merged", *different)
@@ -172,23 +172,25 @@ class Export:
         reason = f"{'; '.join(different)}. It was not changed here, so Glance was left as it is: {advice}"
         self._report.failed(uuid, "changed_there", reason)
 
-    def _bring(self, there: Document | None, here: Document, *, is_different: bool) -> list[str]:
+    def _create_or_update(self, there: Document | None, here: Document, *, is_different: bool) -> list[str]:
         """Create or update the image in Glance, and return descriptions of the differences that remain."""
         image = here["image"]
         state = self._state(here["image"]["id"])
-        now = there or self._create(image)
+        current = there or self._create(image)
         if state is None:  # before a long upload, during which a user may delete it
-            self._remember(now, here, lend=now["status"] in WITH_DATA)  # then Glance may have had the same object
+            self._remember(
+                current, here, lend=current["status"] in WITH_DATA
+            )  # then Glance may have had the same object
         if is_different:
-            now = self._write(now, here)
+            current = self._write(current, here)
         if is_different or state == "changed":
-            self._remember(now, here)
-        if _has_other_data(now, here):
+            self._remember(current, here)
+        if _has_other_data(current, here):
             return ["Glance has stored other data"]
-        left = self._differences(now, here) if is_different else []
-        if not left and "stores" in image and image["size"] and self._glance.head(image["id"]) is None:
+        remaining = self._differences(current, here) if is_different else []
+        if not remaining and "stores" in image and image["size"] and self._glance.head(image["id"]) is None:
             return ["Glance has no data for it at this address"]
-        return left
+        return remaining
 
     def _remember(self, there: Document, here: Document, *, lend: bool = False) -> None:
         """Record Glance's current version of an image in the registry, so that later runs can detect changes.
@@ -230,11 +232,11 @@ class Export:
             self._share(image, here["members"])
         if "stores" in image and there["status"] == "queued":
             self._give_data(there, here)
-        now: Document = glance.get(path)
-        if {now["status"], image["status"]} == set(WITH_DATA):
+        current: Document = glance.get(path)
+        if {current["status"], image["status"]} == set(WITH_DATA):
             glance.send("POST", f"{path}/actions/{'reactivate' if image['status'] == 'active' else 'deactivate'}")
-            now = glance.get(path)
-        return now
+            current = glance.get(path)
+        return current
 
     def _create(self, image: Document) -> Document:
         # An older Glance would take `os_hidden` for a property.
@@ -273,7 +275,7 @@ class Export:
         """
         url = here["rbd_url"]
         is_its_pool = self._is_in_pool(url) if url else False
-        if is_its_pool and self._lends(there, here):
+        if is_its_pool and self._lend_object(there, here):
             return
         try:
             self._upload(there["id"])
@@ -281,7 +283,7 @@ class Export:
             status = error.status if isinstance(error, GlanceRefused) else 500
             if is_its_pool is None and status in (409, 500) and not self._is_for_new_glance:
                 is_its_pool = True
-                if self._lends(there, here):
+                if self._lend_object(there, here):
                     return
             advice = " (Glance refuses its place in Ceph too: give this user the role service)" if is_its_pool else ""
             raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
@@ -292,9 +294,9 @@ class Export:
         """
         if (found := self._glance.get("info/stores/detail", 403, 404)) is None:
             return None
-        pools = (one.get("properties", {}) for one in found["stores"] if one.get("type") == "rbd")
+        pools = (store.get("properties", {}) for store in found["stores"] if store.get("type") == "rbd")
         fsid, pool, *_ = [*map(unquote, url.removeprefix("rbd://").split("/")), None]
-        return any(one.get("pool") == pool and one.get("fsid") in (None, fsid) for one in pools)
+        return any(properties.get("pool") == pool and properties.get("fsid") in (None, fsid) for properties in pools)
 
     def _upload(self, uuid: str) -> None:
         glance = self._glance
@@ -303,21 +305,21 @@ class Export:
         # No size is announced: with one, glance_store 5.7 hangs in the last segment of a large object in Swift.
         glance.send("PUT", f"images/{uuid}/file", data=body, headers={"Content-Type": "application/octet-stream"})
 
-    def _lends(self, there: Document, here: Document) -> bool:
+    def _lend_object(self, there: Document, here: Document) -> bool:
         """Hand the image's RBD object over to Glance in place, and return whether Glance accepted the location.
 
         The object is first marked here as belonging to Glance, so that no delete in between removes it.
         """
         self._remember(there, here, lend=True)
         self._gateway.ask("settle")
-        [now] = self._gateway.each("show", [there["id"]])
-        if now["image"] is None or now["owns_adopted"]:
+        [current] = self._gateway.each("show", [there["id"]])
+        if current["image"] is None or current["owns_adopted"]:
             raise GatewayRefused("its data were not exported, since a delete here would remove them")
-        if is_taken := self._takes_location(here["image"], here["rbd_url"]):
+        if is_taken := self._add_location(here["image"], here["rbd_url"]):
             self._report.notes.append((there["id"], "its RBD image is Glance's now, and only borrowed here"))
         return is_taken
 
-    def _takes_location(self, image: Document, url: str) -> bool:
+    def _add_location(self, image: Document, url: str) -> bool:
         """Add the location `url` to Glance's image, and return whether the image became active.
 
         This first tries a PATCH, which needs `show_multiple_locations`, and then the locations API, which needs v2.17
@@ -333,9 +335,9 @@ class Export:
                 self._glance.send("POST", f"images/{uuid}/locations", json={"url": url})
             except GlanceRefused:
                 return False
-        end = time.monotonic() + ANSWER_MAX_S
-        while (now := self._glance.get(f"images/{uuid}"))["status"] != "active":
-            if "os_glance_import_task" not in now or time.monotonic() > end:
+        deadline = time.monotonic() + ANSWER_MAX_S
+        while (current := self._glance.get(f"images/{uuid}"))["status"] != "active":
+            if "os_glance_import_task" not in current or time.monotonic() > deadline:
                 return False
             time.sleep(_POLL_S)
         return True

@@ -18,7 +18,7 @@ NO_DATA = (
     "import it in the zone whose store has them, delete it, or give its data up with --waive"
 )
 _FINISHED = b"glance.finished"
-_OF_NO_BYTES = hashlib.md5(usedforsecurity=False).hexdigest()
+_EMPTY_MD5 = hashlib.md5(usedforsecurity=False).hexdigest()
 
 
 def wrong_hash(store: str) -> str:
@@ -53,7 +53,7 @@ def is_empty(image: Document) -> bool:
     A size of 0 is not enough, because older OpenStack releases left the size of other snapshots at 0 too.
     """
     is_of_volumes = "block_device_mapping" in image.get("properties", image)
-    return image["size"] == 0 and (is_of_volumes or image["checksum"] == _OF_NO_BYTES)
+    return image["size"] == 0 and (is_of_volumes or image["checksum"] == _EMPTY_MD5)
 
 
 def accept(txn: Txn, record: Document) -> None:

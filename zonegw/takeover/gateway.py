@@ -37,15 +37,15 @@ class Gateway:
 
     def __init__(self, exchange: Exchange, body_max_bytes: int) -> None:
         self._exchange = exchange
-        self._room = body_max_bytes - _ENVELOPE_BYTES
+        self._items_max_bytes = body_max_bytes - _ENVELOPE_BYTES
 
     def _pieces(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> Iterator[bytes]:
-        with self._exchange(method, f"/glance/{path}", body) as answer:
-            if answer.status >= 400:
-                raise GatewayRefused(orjson.loads(answer.read())["error"])
-            while piece := answer.read(PIECE_BYTES):
+        with self._exchange(method, f"/glance/{path}", body) as response:
+            if response.status >= 400:
+                raise GatewayRefused(orjson.loads(response.read())["error"])
+            while piece := response.read(PIECE_BYTES):
                 yield piece
-            if answer.length:
+            if response.length:
                 raise GatewayRefused("the gateway broke its answer off: see its log")
 
     def ask(self, verb: str, **body: Any) -> Any:
@@ -56,11 +56,11 @@ class Gateway:
         batch: list[orjson.Fragment] = []
         used = 0
         for packed in map(orjson.dumps, items):
-            if batch and (used + len(packed) > self._room or len(batch) == BATCH_IMAGES):
+            if batch and (used + len(packed) > self._items_max_bytes or len(batch) == BATCH_IMAGES):
                 yield from self.ask(verb, items=batch, **options)
                 batch = []
                 used = 0
-            if len(packed) > self._room:
+            if len(packed) > self._items_max_bytes:
                 yield {"outcome": "refused", "notes": [f"its metadata have {len(packed):,} bytes: remove properties"]}
             else:
                 batch.append(orjson.Fragment(packed))
@@ -79,7 +79,7 @@ class Gateway:
         here.
         """
         self.ask("settle")
-        return {one["uuid"]: one["state"] for one in self.listed("unfinished")}
+        return {entry["uuid"]: entry["state"] for entry in self.listed("unfinished")}
 
     def data(self, uuid: str) -> Iterator[bytes]:
         return self._pieces("GET", f"data/{uuid}", None)

@@ -34,7 +34,7 @@ _FORBIDDEN = (403, 405)
 _SAMPLES: list[dict[str, str]] = [
     visibility | hidden for hidden in ({}, {"os_hidden": "true"}) for visibility in ({}, {"visibility": "community"})
 ]
-_REPEATED: dict[str, Any] = {
+_RETRY_OPTIONS: dict[str, Any] = {
     "connect_retries": 3,
     "status_code_retries": 3,
     "retriable_status_codes": [429, 502, 503, 504],
@@ -144,14 +144,14 @@ class Glance:
         `options` are passed to keystoneauth's `Session.request`.
         """
         if method == "GET":
-            options |= _REPEATED
+            options |= _RETRY_OPTIONS
         try:
-            answer = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
+            response = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
         except ClientException as error:
             raise GlanceError(f"Glance does not answer: {error}") from None
-        if (status := answer.status_code) >= 300:
-            raise GlanceRefused(status, f"Glance answers {method} /v2/{path} with {status}: {_reason(answer.text)}")
-        return answer
+        if (status := response.status_code) >= 300:
+            raise GlanceRefused(status, f"Glance answers {method} /v2/{path} with {status}: {_reason(response.text)}")
+        return response
 
     def get(self, path: str, *absent: int, **query: Any) -> Any:
         """GET a JSON document from Glance. Return None if the response has one of the error statuses in `absent`."""
@@ -182,16 +182,16 @@ class Glance:
 
     def _pages(self, path: str, key: str, query: dict[str, str]) -> Iterator[list[Document]]:
         """Yield the pages of the list at `path`. The next page is fetched while the caller works on the current one."""
-        coming = self._threads.submit(self.get, path, limit=PAGE_IMAGES, **query)
+        next_page = self._threads.submit(self.get, path, limit=PAGE_IMAGES, **query)
         while True:
-            page = coming.result()
+            page = next_page.result()
             items = page[path.rpartition("/")[2]]
             if not items:
                 return
             if not page.get("next"):
                 yield items
                 return
-            coming = self._threads.submit(self.get, path, limit=PAGE_IMAGES, marker=items[-1][key], **query)
+            next_page = self._threads.submit(self.get, path, limit=PAGE_IMAGES, marker=items[-1][key], **query)
             yield items
 
     def image(self, uuid: str) -> Document | None:
@@ -233,11 +233,11 @@ class Glance:
 
     def data(self, uuid: str) -> Generator[bytes] | None:
         """Start downloading the image's data, and return a generator of their pieces, or None if it has no data."""
-        answer = self.send("GET", f"images/{uuid}/file", stream=True, headers={"Accept-Encoding": "identity"})
-        if answer.status_code == 204:
-            answer.close()
+        response = self.send("GET", f"images/{uuid}/file", stream=True, headers={"Accept-Encoding": "identity"})
+        if response.status_code == 204:
+            response.close()
             return None
-        return self._pieces(answer)
+        return self._pieces(response)
 
     def head(self, uuid: str) -> bytes | None:
         """Download and return the first piece of the image's data, or None if it has no data."""
@@ -246,10 +246,10 @@ class Glance:
         with closing(pieces):
             return next(pieces, b"")
 
-    def _pieces(self, answer: requests.Response) -> Generator[bytes]:
+    def _pieces(self, response: requests.Response) -> Generator[bytes]:
         try:
-            with answer:
-                yield from self.until_closed(answer.iter_content(PIECE_BYTES))
+            with response:
+                yield from self.until_closed(response.iter_content(PIECE_BYTES))
         except requests.RequestException:
             raise GlanceRefused(502, "Glance broke the download off: see its log") from None
 
@@ -265,7 +265,7 @@ class Glance:
     # Metadata definitions.
 
     def namespaces(self) -> list[str]:
-        return [one["namespace"] for page in self._pages("metadefs/namespaces", "namespace", {}) for one in page]
+        return [entry["namespace"] for page in self._pages("metadefs/namespaces", "namespace", {}) for entry in page]
 
     def namespace(self, name: str) -> Document:
         found: Document = self.get(f"metadefs/namespaces/{quote(name, safe=':')}")

@@ -57,14 +57,14 @@ class Import:
         for page in self._survey.pages():
             # The URLs of the first images reveal the stores, which saves the request for the URLs of the others.
             first = 0 if self._stores else REQUESTS_MAX
-            self._page(page[:first])
-            self._page(page[first:])
+            self._import_page(page[:first])
+            self._import_page(page[first:])
         self._withdraw()
         for _, outcome in self._survey.namespaces(dry_run=self._dry_run, replace=replace_metadefs):
             self._report.namespaces[outcome] += 1
         self._gateway.ask("settle")
 
-    def _page(self, page: list[Found]) -> None:
+    def _import_page(self, page: list[Found]) -> None:
         self._found = {found[0]["id"]: found for found in page}
         unplaced = self._put([self._offer(*found) for found in page if not self._stays_deleted(found[0]["id"])])
         for with_more in (self._with_urls, self._with_head):
@@ -129,10 +129,10 @@ class Import:
             elif result["outcome"] == "refused":
                 self._report.add(offer["record"]["uuid"], result)
             else:
-                self._arrived(offer["record"]["uuid"], result)
+                self._report_imported(offer["record"]["uuid"], result)
         return unplaced
 
-    def _arrived(self, uuid: str, result: Document) -> None:
+    def _report_imported(self, uuid: str, result: Document) -> None:
         report = self._report
         status = self._found[uuid][0]["status"]
         if status in UNDER_WAY and self._glance.is_frozen:
@@ -193,4 +193,4 @@ def withdraw(gateway: Gateway, report: Report, uuids: list[str], *, force: bool,
 def _urls(locations: list[Document] | None) -> list[tuple[str, str | None]] | None:
     if locations is None:
         return None
-    return [(without_secrets(one["url"]), (one.get("metadata") or {}).get("store")) for one in locations]
+    return [(without_secrets(location["url"]), (location.get("metadata") or {}).get("store")) for location in locations]

@@ -90,5 +90,8 @@ class Report:
             "images": self.images,
             "bytes": self.bytes,
             "namespaces": self.namespaces,
-            **{name: [{"id": of, "reason": why} for of, why in sorted(found)] for name, found in lists.items()},
+            **{
+                name: [{"id": subject, "reason": reason} for subject, reason in sorted(entries)]
+                for name, entries in lists.items()
+            },
         }

@@ -49,11 +49,11 @@ class Survey:
         self.seen: set[str] = set()
 
     def _is_same_glance(self) -> bool:
-        live = (one for one in self._gateway.listed("unfinished") if one["state"] != "deleted")
+        live = (entry for entry in self._gateway.listed("unfinished") if entry["state"] != "deleted")
         sample = list(islice(live, _SAMPLE_IMAGES))
-        found = ((self._glance.image(one["uuid"]), one["mark"]) for one in sample)
+        found = ((self._glance.image(entry["uuid"]), entry["mark"]) for entry in sample)
         is_known = any(image and is_marked(image, mark) for image, mark in found)
-        return is_known or all(self._glance.has_deleted(one["uuid"]) for one in sample)
+        return is_known or all(self._glance.has_deleted(entry["uuid"]) for entry in sample)
 
     def pages(self) -> Iterator[list[Found]]:
         if not self._is_same_glance():

@@ -59,7 +59,7 @@ class Verification:
         survey = self._survey
         report = self._report
         unfinished = self._gateway.listed("unfinished") if "deleted" in survey.states.values() else ()
-        self._deleted = {one["uuid"].lower(): one["mark"] for one in unfinished if one["state"] == "deleted"}
+        self._deleted = {entry["uuid"].lower(): entry["mark"] for entry in unfinished if entry["state"] == "deleted"}
         for page in survey.pages():
             shown = self._gateway.each("show", [image["id"] for image, _ in page])
             self._glance.each(lambda pair: self._compare(*pair), zip(page, shown, strict=True))

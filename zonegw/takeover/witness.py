@@ -24,11 +24,11 @@ class Witness:
         """Return each stored object that no image uses, with the gateway's description of the image that it is named
         after.
         """
-        found = self._gateway.ask("unclaimed")
-        images = self._gateway.listed("catalogue") if found else ()
+        objects = self._gateway.ask("unclaimed")
+        images = self._gateway.listed("catalogue") if objects else ()
         lent = {name for image in images for name in image["named_after_others"]}
-        found = [one for one in found if one["uuid"].lower() not in lent]
-        return list(zip(found, self._gateway.each("show", [one["uuid"] for one in found]), strict=True))
+        objects = [entry for entry in objects if entry["uuid"].lower() not in lent]
+        return list(zip(objects, self._gateway.each("show", [entry["uuid"] for entry in objects]), strict=True))
 
     def ask(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
         """Check each unclaimed object with Glance, and report it as a problem if it may be the only data of an image.
@@ -39,7 +39,7 @@ class Witness:
         def explain(found: Document, here: Document) -> None:
             uuid = found["uuid"]
             report = self._report
-            what = _what(found)
+            what = _describe_object(found)
             if survey.states.get(uuid.lower()) == "deleted":
                 return
             with report.about(uuid):
@@ -61,8 +61,8 @@ class Witness:
     def without_glance(self, states: dict[str, str]) -> None:
         for found, here in self._unclaimed():
             if not here["is_deleted"] and states.get(found["uuid"]) != "deleted":
-                self._report.problem(found["uuid"], _what(found))
+                self._report.problem(found["uuid"], _describe_object(found))
 
 
-def _what(found: Document) -> str:
+def _describe_object(found: Document) -> str:
     return f"store {found['store']} has an object of this name that no image here has"

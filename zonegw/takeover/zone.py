@@ -33,7 +33,7 @@ Files = dict[str, dict[str, int | None]]
 # The number of concurrent lookups in the stores, which also serve clients.
 _LOOKUPS_MAX = 16
 _HIDDEN = "no store of this zone has an object of that name, size and beginning, and Glance shows no locations"
-_MEND = "fix that and repeat the command, or give the image up with --waive"
+_DEFAULT_REMEDY = "fix that and repeat the command, or give the image up with --waive"
 _IN_TRASH = (
     "it was deleted here and its data are kept, so it alone is not finished: finish again when they have expired or "
     "after `zonegw data deleted purge`, with --force if Glance is gone by then"
@@ -100,24 +100,24 @@ class Result:
     stores: dict[str, str] = field(default_factory=dict)
     is_accepted: bool = False
 
-    def take(self, answer: Answer) -> "Result":
-        if "error" in answer:
-            names = ", ".join(answer["error"].get("attributes", ()))
-            reason = answer["error"]["message"] + (f" ({names})" if names else "")
-            self.notes = [f"{reason}; {_REMEDIES.get(answer['error']['code'], _MEND)}"]
+    def take(self, response: Answer) -> "Result":
+        if "error" in response:
+            names = ", ".join(response["error"].get("attributes", ()))
+            reason = response["error"]["message"] + (f" ({names})" if names else "")
+            self.notes = [f"{reason}; {_REMEDIES.get(response['error']['code'], _DEFAULT_REMEDY)}"]
             self.outcome = "refused"
             return self
-        self.outcome = answer["ok"]["outcome"]
-        if names := ", ".join(name for name in answer["ok"]["differs"] if name not in (*TIMES, *OF_DATA)):
+        self.outcome = response["ok"]["outcome"]
+        if names := ", ".join(name for name in response["ok"]["differs"] if name not in (*TIMES, *OF_DATA)):
             self.notes.append(f"the catalogue has this image already, and keeps its own {names}")
         return self
 
 
 async def for_each(work: Callable[[Item], Awaitable[Found]], items: Sequence[Item]) -> list[Found]:
-    found: list[Found] = []
-    for at in range(0, len(items), _LOOKUPS_MAX):
-        found += await asyncio.gather(*map(work, items[at : at + _LOOKUPS_MAX]))
-    return found
+    results: list[Found] = []
+    for start in range(0, len(items), _LOOKUPS_MAX):
+        results += await asyncio.gather(*map(work, items[start : start + _LOOKUPS_MAX]))
+    return results
 
 
 def namesake(key: str) -> str:
@@ -159,7 +159,7 @@ class Zone:
         await self._places.report()  # so that the registry knows the objects that another zone has imported already
         names = [offer.record["uuid"] for offer in offers if offer.urls is None and (offer.stores or offer.hidden)]
         files = {store.name: await store.survey(names) for store in self._own.files() if names}
-        prepared = await for_each(partial(self._prepared, files), offers)
+        prepared = await for_each(partial(self._prepare, files), offers)
         registry = self._uplink.takeover
         if not dry_run and (accepted := [offer.record for offer in offers if offer.accept_data]):
             with self._store.transaction() as txn:
@@ -168,19 +168,19 @@ class Zone:
             await self._store.durable()
         stale = {offer.record["uuid"] for offer in offers if offer.accept_data and self._has_hashes_of(offer.record)}
         placed = [(item, result) for item, result in prepared if result.outcome != "unplaced"]
-        answers = await registry.put([item for item, _ in placed], dry_run=dry_run)
-        for (item, result), answer in zip(placed, answers, strict=True):
-            if _has_new_data(answer) or (item["image"]["uuid"] in stale and "ok" in answer):
+        responses = await registry.put([item for item, _ in placed], dry_run=dry_run)
+        for (item, result), response in zip(placed, responses, strict=True):
+            if _has_new_data(response) or (item["image"]["uuid"] in stale and "ok" in response):
                 await self._put_anew(item, result, dry_run=dry_run)
             else:
-                result.take(answer)
+                result.take(response)
         # No data are copied for an image that the registry won't take.
         unplaced = [(item, result) for item, result in prepared if result.outcome == "unplaced"]
-        answers = await registry.put([item for item, _ in unplaced], dry_run=True)
-        for (item, result), answer in zip(unplaced, answers, strict=True):
-            if not self._needs_data(item, answer):
+        responses = await registry.put([item for item, _ in unplaced], dry_run=True)
+        for (item, result), response in zip(unplaced, responses, strict=True):
+            if not self._needs_data(item, response):
                 result.notes.clear()
-                result.take(answer)
+                result.take(response)
         return [result for _, result in prepared]
 
     def _has_hashes_of(self, record: Document) -> bool:
@@ -194,30 +194,30 @@ class Zone:
         result.notes.append("its data or their hashes are others now, so it is imported anew")
         if dry_run:
             return
-        [answer] = await registry.withdraw([item["image"]["uuid"]], force="replace" in item)
-        if "ok" in answer and answer["ok"]["outcome"] == "withdrawn":
+        [response] = await registry.withdraw([item["image"]["uuid"]], force="replace" in item)
+        if "ok" in response and response["ok"]["outcome"] == "withdrawn":
             result.take(*await registry.put([item]))
         else:
             result.outcome = "refused"
             result.notes = [f"it has other data or hashes here: {findings.CHOOSE}"]
 
-    def _needs_data(self, item: Document, answer: Answer) -> bool:
-        if "error" in answer or "replace" in item:
-            return "ok" in answer or _has_new_data(answer)
+    def _needs_data(self, item: Document, response: Answer) -> bool:
+        if "error" in response or "replace" in item:
+            return "ok" in response or _has_new_data(response)
         image = self._catalogue.get(self._store.read(), item["image"]["uuid"])
         is_detached = image is not None and image["home_zone"] == self._zone and "changed_here" in image
-        return answer["ok"]["outcome"] != "exists" and not is_detached
+        return response["ok"]["outcome"] != "exists" and not is_detached
 
-    def _inward(self, given: Document) -> Document:
+    def _with_catalogue_ids(self, given: Document) -> Document:
         inward = self._projects.inward
         members = {inward(project): member for project, member in given["members"].items()}
         properties = self._certificate_ids.taken(given["properties"])
         return given | {"owner": inward(given["owner"]), "properties": properties, "members": members, "locations": []}
 
-    async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
+    async def _prepare(self, files: Files, offer: Offer) -> tuple[Document, Result]:
         """Locate an offered image's data, and return the item to send to the registry and the result so far."""
         given = offer.record
-        record = self._inward(offer.record)
+        record = self._with_catalogue_ids(offer.record)
         result = Result()
         result.is_accepted = offer.accept_data or findings.is_accepted(self._store.read(), given)
         record = unhashed(record) if result.is_accepted else record
@@ -227,8 +227,8 @@ class Zone:
             if found and found[0]["size"] != record["size"]:
                 result.notes.append(f"its size is {record['size']} in Glance; it gets that of its data")
                 record["size"] = found[0]["size"]
-            damaged = [at for at in found if owners.is_damaged(self._store.read(), at["key"])]
-            result.problems += [findings.wrong_hash(at["store"]) for at in damaged if not offer.accept_data]
+            damaged = [location for location in found if owners.is_damaged(self._store.read(), location["key"])]
+            result.problems += [findings.wrong_hash(location["store"]) for location in damaged if not offer.accept_data]
         item: Document = {"image": record, "mark": mark_of(given)}
         if offer.replace:
             item["replace"] = True
@@ -241,7 +241,7 @@ class Zone:
             places, reasons = await self._by_urls(offer.urls, record, result)
         elif offer.hidden:
             named = await self._by_name(files, list(filter(self._own.is_shared, self._own.offered)), uuid, size)
-            places = [place for place in named if await self._is_shown(offer, place)]
+            places = [place for place in named if await self._is_proven_match(offer, place)]
             reasons = [] if places else [_HIDDEN]
         else:
             places = await self._by_name(files, offer.stores, uuid, size)
@@ -278,7 +278,7 @@ class Zone:
                 places.append(InPlace(store.name, uuid, size))
         return places
 
-    async def _is_shown(self, offer: Offer, place: InPlace) -> bool:
+    async def _is_proven_match(self, offer: Offer, place: InPlace) -> bool:
         """Return whether an object with the right name and size is proven to hold the image's data.
 
         The proof is that its first bytes match Glance's or, without those, that an earlier import has used the object.
@@ -286,13 +286,13 @@ class Zone:
         if offer.head is None:
             return not offer.replace and self._adopted_as(offer.record["uuid"], place) is not None
         length, wanted = offer.head
-        found = hashlib.sha256()
+        digest = hashlib.sha256()
         try:
             async for piece in self._own.get(place.store).read(place.name, 0, min(length, place.size)):
-                found.update(piece)
+                digest.update(piece)
         except NotFound:
             return False
-        return found.hexdigest() == wanted
+        return digest.hexdigest() == wanted
 
     async def _by_urls(
         self, urls: list[tuple[str, str | None]], record: Document, result: Result
@@ -319,13 +319,17 @@ class Zone:
                     result.stores[store] = place.store
         return places, reasons
 
-    def _here(self, uuid: str) -> list[Location]:
+    def _own_locations(self, uuid: str) -> list[Location]:
         image = self._catalogue.registered(self._store.read(), uuid)
-        return [at for at in (image["locations"] if image else ()) if at["zone"] == self._zone]
+        return [location for location in (image["locations"] if image else ()) if location["zone"] == self._zone]
 
     def _adopted_as(self, uuid: str, place: InPlace) -> str | None:
         """Return the data key under which the image already uses this object, if it does."""
-        in_store = (at["key"] for at in self._here(uuid) if at["store"] == place.store and keys.is_adopted(at["key"]))
+        in_store = (
+            location["key"]
+            for location in self._own_locations(uuid)
+            if location["store"] == place.store and keys.is_adopted(location["key"])
+        )
         return next((key for key in in_store if keys.name_of(key) == place.name), None)
 
     def _borrowed(self, uuid: str, place: InPlace) -> Document:
@@ -335,14 +339,16 @@ class Zone:
 
     def _earlier_copies(self, record: Document) -> list[Document]:
         read = self._store.read()
-        here = self._here(record["uuid"])
-        own = [at for at in here if not keys.is_borrowed(at["key"])] or copies.made_for(read, record["uuid"])
+        here = self._own_locations(record["uuid"])
+        own = [location for location in here if not keys.is_borrowed(location["key"])] or copies.made_for(
+            read, record["uuid"]
+        )
         return [
-            {name: at.get(name) for name in ("zone", "store", "key", "size", "md5", "sha512")}
-            for at in own
-            if at["status"] == "active"
-            and record["size"] in (None, 0, at["size"])
-            and record["checksum"] in (None, at["md5"])
+            {name: location.get(name) for name in ("zone", "store", "key", "size", "md5", "sha512")}
+            for location in own
+            if location["status"] == "active"
+            and record["size"] in (None, 0, location["size"])
+            and record["checksum"] in (None, location["md5"])
         ]
 
     async def put_metadef(self, name: str, given: Document, *, dry_run: bool, replace: bool) -> Result:
@@ -373,22 +379,22 @@ class Zone:
 
     async def exported(self, images: list[Exported]) -> list[Result]:
         items = []
-        for one in images:
-            record = self._inward(one.record)
+        for image in images:
+            record = self._with_catalogue_ids(image.record)
             record["locations"] = [
-                {"zone": self._zone, "store": at["store"], "key": keys.borrowed(at["key"])}
-                for at in self._here(record["uuid"])
-                if one.lend and keys.is_adopted(at["key"])
+                {"zone": self._zone, "store": location["store"], "key": keys.borrowed(location["key"])}
+                for location in self._own_locations(record["uuid"])
+                if image.lend and keys.is_adopted(location["key"])
             ]
-            items.append({"image": record, "mark": mark_of(one.record), "exported": True})
-        return [Result().take(answer) for answer in await self._uplink.takeover.put(items)]
+            items.append({"image": record, "mark": mark_of(image.record), "exported": True})
+        return [Result().take(response) for response in await self._uplink.takeover.put(items)]
 
     # The end.
 
     async def withdraw(self, uuids: list[str], *, force: bool, dry_run: bool) -> list[Result]:
         if dry_run:
             return [Result("withdrawn") for _ in uuids]
-        return [Result().take(answer) for answer in await self._uplink.takeover.withdraw(uuids, force=force)]
+        return [Result().take(response) for response in await self._uplink.takeover.withdraw(uuids, force=force)]
 
     async def finish(self, endings: list[Ending], *, dry_run: bool) -> list[Result]:
         """Finish the import of these images, so that this zone owns the objects that they have borrowed from Glance.
@@ -396,51 +402,55 @@ class Zone:
         The data of deleted images are listed as garbage first, because nothing refers to them afterwards.
         """
         results = []
-        dead = []
+        garbage = []
         items: list[tuple[dict[str, Any], Result]] = []
-        for one in endings:
+        for ending in endings:
             result = Result("finished")
             results.append(result)
-            if one.state == "deleted" and one.locations and self._catalogue.data_keys(self._store.read(), one.uuid):
+            if (
+                ending.state == "deleted"
+                and ending.locations
+                and self._catalogue.data_keys(self._store.read(), ending.uuid)
+            ):
                 result.outcome = "in_trash"
                 result.problems = [_IN_TRASH]
                 continue
-            passing = _passing(one, result)
-            if one.state == "deleted":
-                dead += passing
-            renamed: dict[str, Any] = {at["key"]: keys.owned(at["key"]) for at in passing}
-            items.append(({"uuid": one.uuid, "keys": renamed}, result))
+            passing = _locations_to_own(ending, result)
+            if ending.state == "deleted":
+                garbage += passing
+            renamed: dict[str, Any] = {location["key"]: keys.owned(location["key"]) for location in passing}
+            items.append(({"uuid": ending.uuid, "keys": renamed}, result))
         if not dry_run:
             with self._store.transaction() as txn:
                 for item, _ in items:
                     copies.forget(txn, item["uuid"])
-                for at in dead:
-                    self._garbage.add(txn, keys.owned(at["key"]), at["store"])
+                for location in garbage:
+                    self._garbage.add(txn, keys.owned(location["key"]), location["store"])
             await self._store.durable()
-            answers = await self._uplink.takeover.finish([item for item, _ in items])
-            for (_, result), answer in zip(items, answers, strict=True):
-                result.take(answer)
+            responses = await self._uplink.takeover.finish([item for item, _ in items])
+            for (_, result), response in zip(items, responses, strict=True):
+                result.take(response)
         return results
 
 
-def _has_new_data(answer: Answer) -> bool:
-    return "error" in answer and answer["error"]["code"] == "data_already_there"
+def _has_new_data(response: Answer) -> bool:
+    return "error" in response and response["error"]["code"] == "data_already_there"
 
 
-def _passing(ending: Ending, result: Result) -> list[Document]:
+def _locations_to_own(ending: Ending, result: Result) -> list[Document]:
     """Return the locations whose objects pass from Glance's ownership to the image's.
 
     An object that another image may use too stays borrowed, and gets a note in `result`.
     """
     passing = []
-    for at in ending.locations:
-        if not keys.is_borrowed(at["key"]) or "placed_by" in at:
+    for location in ending.locations:
+        if not keys.is_borrowed(location["key"]) or "placed_by" in location:
             continue
-        what = f"object {keys.name_of(at['key'])} of store {at['store']}"
-        if ending.is_lent or namesake(at["key"]) != ending.uuid.lower():
+        what = f"object {keys.name_of(location['key'])} of store {location['store']}"
+        if ending.is_lent or namesake(location["key"]) != ending.uuid.lower():
             result.notes.append(f"{what} may serve another image too, and will never be deleted")
             continue
-        passing.append(at)
+        passing.append(location)
         if ending.state == "deleted":
             result.notes.append(f"it was deleted here, so {what} is deleted now")
     return passing

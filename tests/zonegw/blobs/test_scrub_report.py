@@ -34,7 +34,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(scrub, "LOOK_S", 0.02)
     monkeypatch.setattr(scrub, "_PATIENCE_S", 0)
     monkeypatch.setattr(scrub_report, "_REST", 0)
-    monkeypatch.setattr(doubts, "_LOOK_S", 0.02)
+    monkeypatch.setattr(doubts, "_POLL_S", 0.02)
 
 
 @pytest.fixture

@@ -183,7 +183,7 @@ async def test_a_store_that_refuses_the_login_is_unreadable_also_after_a_restart
         await servers_are(client, "unreadable", reason="data store default can't be read")
         assert "can't be read" in errors(ams)["data"]
         await reported(client, 2)
-    monkeypatch.setattr(doubts, "_LOOK_S", 0.01)
+    monkeypatch.setattr(doubts, "_POLL_S", 0.01)
     async with ams_with(refused, PATIENT) as ams:  # it has looked only once
         await until(lambda: ams.gateway.copies.spot_checks._failed, "the first look")
         await asyncio.sleep(0.5)
@@ -345,7 +345,7 @@ async def test_a_copy_on_a_disk_that_is_away_during_the_rotation_is_the_last_one
         directory.mkdir()
         await reported(client, 1, missing=1)
         await servers_are(client, "behind")
-        await asyncio.sleep(3 * doubts._LOOK_S)  # the health report no longer names the store
+        await asyncio.sleep(3 * doubts._POLL_S)  # the health report no longer names the store
         assert await ams.status("DELETE", f"/v2/stores/ams/{old['id']}", user="root") == 403
         await fra.create(image_type="backup", instance_uuid="server")
         assert await fra.status("DELETE", old["self"]) == 204

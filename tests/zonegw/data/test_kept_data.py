@@ -94,9 +94,9 @@ async def test_damaged_and_restored_files_stay(cluster: Registry, tmp_path: Path
 
         image, path = await active(fra)
         path.rename(tmp_path / "backup")
-        copies, found = await fra.gateway.copies.lost_data._compare()
+        copies, found = await fra.gateway.copies.lost_data._scan_files()
         (tmp_path / "backup").rename(path)  # the operator restores it while others are fetched
-        await fra.gateway.copies.lost_data._settle("files", copies, found)
+        await fra.gateway.copies.lost_data._report_and_repair("files", copies, found)
         assert await fra.data(image) == BLOB
 
 

@@ -344,7 +344,7 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
             await fra.drained()
             ids.append(image["id"])
             await uploads.ask()
-            uploads._added_up_at = float("-inf")
+            uploads._recounted_at = float("-inf")
         await client.delete_image(ids[0], force=True)
         await uploads.ask()
         await until(lambda: len(files(ams)) == 2, "the data of the deleted image to go")
@@ -434,7 +434,7 @@ async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_imag
 async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
     fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zonegw.copies.remote_uploads._ADD_UP_S", 0)
+    monkeypatch.setattr("zonegw.copies.remote_uploads._RECOUNT_S", 0)
 
     async def body(size: int) -> AsyncIterator[bytes]:
         for _ in range(size):

@@ -91,7 +91,7 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
 async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_waiting_for_a_count(
     server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copy_owners, "_REST_PER_ROW_S", 3600)
+    monkeypatch.setattr(copy_owners, "_PAUSE_PER_ROW_S", 3600)
     admins = server.add_user("zonegw", "service", "admin")
     known, tenant = server.add_user("alice", "demo", "member"), server.add_user("bob", "other", "member")
     ams_with = partial(with_keystone, server, tmp_path, cluster, "zonegw")

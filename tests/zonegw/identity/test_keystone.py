@@ -64,11 +64,11 @@ async def test_the_gateway_logs_in_again_when_its_own_token_has_ended(users: Key
         assert await status(zone, alice) == 200
         tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
-        own = tokens.keystone._own
+        own = tokens.keystone._own_token
         assert own is not None
         users.revoke(own)
         assert await status(zone, bob) == 200
-        assert tokens.keystone._own not in (None, own)
+        assert tokens.keystone._own_token not in (None, own)
 
 
 @pytest.mark.parametrize("token", ["nonsense", "gAAAAABnonsense", "x" * 7000, "a b"])

@@ -27,7 +27,9 @@ async def test_fresh_tokens_of_one_address_wait_for_a_slow_keystone_and_keep_the
     async with serving(tmp_path, keystone, "wait_max_s = 60", **limits) as zone:
         for token in tokens:
             clients.append(asyncio.create_task(status(zone, token)))
-            await until(lambda: len(zone.gateway.machine.keystone_tokens._asking) == len(clients), "the token to wait")
+            await until(
+                lambda: len(zone.gateway.machine.keystone_tokens._validations) == len(clients), "the token to wait"
+            )
         await until(lambda: len(asked) == 4, "half of the places to be taken")
         answer.set()
         assert await asyncio.gather(*clients) == [200] * 20

@@ -54,9 +54,9 @@ async def test_an_import_that_a_failure_of_its_task_interrupted_is_run_again(tmp
 
     async with running(tmp_path, **QUICK) as zone:
         image = await staged(zone, BLOB)
-        monkeypatch.setattr(Import, "_problem", fail_once)
+        monkeypatch.setattr(Import, "_attempt", fail_once)
         assert (await imported(zone, image, method("glance-direct")))["status"] == "active"
-        assert Import._problem is not fail_once
+        assert Import._attempt is not fail_once
         assert await zone.data(image) == BLOB
 
 

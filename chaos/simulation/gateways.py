@@ -27,7 +27,7 @@ from zonegw.errors import GatewayError
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
-from zonegw.images.images import Changes, Request
+from zonegw.images.writes import Changes, Request
 from zonegw.sync.uplink import Uplink
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from tests.harness.gateway import FORMATS, OCTETS, WAIT_S
 from zonegw.access.identity import Identity
 from zonegw.blobs.ingest import Arrival
 from zonegw.data.upload_steps import BeginUpload, Upload
-from zonegw.images.images import Request
+from zonegw.images.writes import Request
 from zonegw.stores.interface import mint_key
 
 ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))

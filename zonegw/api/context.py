@@ -20,8 +20,8 @@ from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, UnsupportedMediaType
-from zonegw.images.images import Request
 from zonegw.images.turns import Turns
+from zonegw.images.writes import Request
 from zonegw.key_manager.barbican import ClientTokens
 from zonegw.records import Image
 

@@ -12,8 +12,9 @@ from zonegw.api import v1_query
 from zonegw.api.context import IS_STALE, identity
 from zonegw.database import learnt
 from zonegw.errors import Unavailable
-from zonegw.images.images import Images, is_uuid
+from zonegw.images.images import Images
 from zonegw.images.query import ListQuery, parse_query
+from zonegw.images.reads import is_uuid
 
 # "partial": an administrator's list has only the images that this zone holds.
 CATALOGUE_HEADER = "X-Zonegw-Catalogue"

@@ -15,8 +15,8 @@ from urllib.parse import quote, unquote
 
 from zonegw.api.schema import IMAGE_STATUSES, RESERVED_PREFIX
 from zonegw.errors import BadRequest, Forbidden
-from zonegw.images.images import Changes
 from zonegw.images.query import whole
+from zonegw.images.writes import Changes
 from zonegw.records import Image
 
 META = "x-image-meta-"

@@ -8,7 +8,8 @@ from zonegw.api.schema import IMPORT_STATE, READ_ONLY, RESERVED_PREFIX, USUAL_PR
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, UnsupportedMediaType
 from zonegw.images.attributes import DEFAULTS
-from zonegw.images.images import Changes, is_uuid
+from zonegw.images.reads import is_uuid
+from zonegw.images.writes import Changes
 from zonegw.records import Image
 
 PATCH_V21 = "application/openstack-images-v2.1-json-patch"

@@ -20,7 +20,8 @@ from zonegw.blobs.ledger.arrivals import Arrivals
 from zonegw.blobs.reader import Reader
 from zonegw.database import listing
 from zonegw.errors import BadRequest, Conflict, DataUnavailable, Degraded, GatewayError
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, UploadRow
 
 logger = logging.getLogger(__name__)

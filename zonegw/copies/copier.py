@@ -30,7 +30,8 @@ from zonegw.copies.steps import BeginCopy, FinishCopy, MakePermanent, check_copy
 from zonegw.database import level
 from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
 from zonegw.fair_queue import FairQueue
-from zonegw.images.images import Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Request
 from zonegw.records import Image, StoredLocation
 from zonegw.stores.interface import Target
 

@@ -36,7 +36,8 @@ from zonegw.database.feed_state import FeedState
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import pack, uuid_text
 from zonegw.errors import DataUnavailable, GatewayError
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, StoredLocation
 from zonegw.stores.interface import DataStore
 from zonegw.sync.zones import Zones

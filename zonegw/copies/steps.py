@@ -16,8 +16,9 @@ from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
 from zonegw.database import prefetched
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, CopyNotNeeded
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
 from zonegw.images.sizes import check_locations
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, StoredLocation, UploadRow
 
 _GATEWAY = Request(Identity("zonegw", "", frozenset({"admin"})))

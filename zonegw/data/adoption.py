@@ -11,7 +11,8 @@ from zonegw.blobs.ingest import check_size, data_attributes
 from zonegw.blobs.steps import Step
 from zonegw.data import completeness
 from zonegw.errors import BadRequest, Conflict
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, Signature, signature_in
 
 

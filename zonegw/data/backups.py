@@ -17,7 +17,8 @@ from zonegw.blobs.ledger import owners, trash
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
-from zonegw.images.images import Images, is_uuid
+from zonegw.images.images import Images
+from zonegw.images.reads import is_uuid
 from zonegw.records import Image, TrashRow
 
 _RULE = "operate_zone"

@@ -23,7 +23,8 @@ from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upl
 from zonegw.database import prefetched, replicas, withdrawals
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Changes, Request
 from zonegw.key_manager.barbican import ClientTokens
 from zonegw.key_manager.signatures import Certificates, Verifier
 from zonegw.records import Image, Location, Signature

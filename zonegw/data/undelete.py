@@ -19,8 +19,9 @@ from zonegw.database import level, replicas
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, Degraded, NotFound
 from zonegw.images.attributes import DEFAULTS
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
 from zonegw.images.sizes import check_growth
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow, Undeleted, key_to_delete
 
 PROPERTY = "undeleted_from"

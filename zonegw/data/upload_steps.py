@@ -23,7 +23,8 @@ from zonegw.data.inspection import ANY_DATA
 from zonegw.data.store_names import StoreNames
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, Signature, StoredLocation, UploadRow, signature_in
 
 # The image's fields that are recorded when an upload begins, for use during it and for the checks at its end.

@@ -11,9 +11,10 @@ from zonegw.config.limits import ITEMS_MAX
 from zonegw.database import listing
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, NotFound
 from zonegw.images.attributes import check_string
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
 from zonegw.images.sizes import MEMBER_NAMES_MAX_BYTES, text_bytes
 from zonegw.images.turns import Turn
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Member, MemberChange
 
 

@@ -18,8 +18,9 @@ from zonegw.database.listing import SortKey
 from zonegw.database.store import Txn, u64
 from zonegw.errors import BadRequest
 from zonegw.images import substitutes
-from zonegw.images.images import Images, is_uuid
+from zonegw.images.images import Images
 from zonegw.images.query import ListKey, ListQuery
+from zonegw.images.reads import is_uuid
 from zonegw.images.turns import Turn
 from zonegw.records import Image
 

@@ -16,8 +16,9 @@ from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.database import listing
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, GatewayError
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
 from zonegw.images.scan import images_in
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)

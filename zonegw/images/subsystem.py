@@ -7,6 +7,7 @@ from zonegw.images.activity import Activity
 from zonegw.images.events import Events
 from zonegw.images.quotas import Bounds, Quotas
 from zonegw.images.remapping import Remapping
+from zonegw.images.writes import DataLifecycle
 from zonegw.subsystem import Problems, Subsystem, Tasks
 from zonegw.sync.subsystem import Sync
 
@@ -16,7 +17,7 @@ class Metadata(Subsystem):
         self,
         db: Database,
         sync: Sync,
-        data: images.DataLifecycle,
+        data: DataLifecycle,
         activity: Activity,
         bounds: Bounds,
         events: Events | None,

@@ -29,9 +29,10 @@ from zonegw.errors import (
     StorageFull,
     Unavailable,
 )
-from zonegw.images.images import Images, Request
+from zonegw.images.images import Images
 from zonegw.images.import_jobs import Job
 from zonegw.images.sizes import check_locations
+from zonegw.images.writes import Request
 from zonegw.imports.job_steps import action_of
 from zonegw.imports.runner import is_web
 from zonegw.imports.web_download import WebDownload

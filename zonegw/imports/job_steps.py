@@ -22,8 +22,9 @@ from zonegw.data import completeness
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, GatewayError, LeaseLost, NotFound, Unavailable
-from zonegw.images.images import Changes, Images, Request
+from zonegw.images.images import Images
 from zonegw.images.import_jobs import Job
+from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, StoredLocation, UploadRow
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}

@@ -38,8 +38,9 @@ from zonegw.errors import (
     UnknownStep,
     ZoneRetired,
 )
-from zonegw.images.images import Images, Request
+from zonegw.images.images import Images
 from zonegw.images.import_jobs import ImportJobs, Job
+from zonegw.images.writes import Request
 from zonegw.imports import job_steps as steps
 from zonegw.imports.meter import Meter
 from zonegw.imports.preparation import Preparation

@@ -20,7 +20,7 @@ from zonegw.fair_queue import FairQueue
 from zonegw.http_client.answers import whole_body
 from zonegw.http_client.outside import refused_certificate, trusting
 from zonegw.identity.keystone import Keystone, KeystoneAway
-from zonegw.images.images import is_uuid
+from zonegw.images.reads import is_uuid
 
 logger = logging.getLogger(__name__)
 

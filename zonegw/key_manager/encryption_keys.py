@@ -18,8 +18,10 @@ from zonegw.blobs.keys import is_borrowed
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.database import key_users, listing, replicas
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
-from zonegw.images.images import Images, Request, is_uuid
+from zonegw.images.images import Images
+from zonegw.images.reads import is_uuid
 from zonegw.images.scan import images_in
+from zonegw.images.writes import Request
 from zonegw.key_manager.barbican import Barbican, ClientTokens, SecretNotFound, SecretRefused
 from zonegw.records import KEY_PROPERTY, Image, key_to_delete
 from zonegw.sync.subsystem import Sync

@@ -18,7 +18,9 @@ from zonegw.data.undelete import PURGED
 from zonegw.database import former_names
 from zonegw.database.store import uuid_text
 from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
-from zonegw.images.images import Images, Request, is_uuid
+from zonegw.images.images import Images
+from zonegw.images.reads import is_uuid
+from zonegw.images.writes import Request
 from zonegw.operators.app import json_object, json_response
 from zonegw.records import Image, Location, TrashRow, UnseenRow
 from zonegw.sync.uplink import Uplink

@@ -10,7 +10,7 @@ from chaos.simulation.group.history import History, Kind, Known, Shown, Write
 from chaos.simulation.group.peers import GroupPeer
 from zonegw.errors import GatewayError, NoQuorum, NotFound, Unavailable
 from zonegw.gateway.role import Role
-from zonegw.images.images import Changes
+from zonegw.images.writes import Changes
 
 if TYPE_CHECKING:
     from chaos.simulation.world import World

@@ -28,7 +28,8 @@ from zonegw.config.limits import Limits
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
-from zonegw.images.images import Images, Request
+from zonegw.images.images import Images
+from zonegw.images.writes import Request
 from zonegw.records import Attributes
 from zonegw.sync.uplink import Uplink
 

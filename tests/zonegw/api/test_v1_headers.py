@@ -24,7 +24,7 @@ from zonegw.api.v1_headers import (
 from zonegw.database import overlay
 from zonegw.errors import BadRequest, Forbidden
 from zonegw.images.attributes import DEFAULTS
-from zonegw.images.images import Changes
+from zonegw.images.writes import Changes
 from zonegw.records import Image
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)

@@ -26,7 +26,7 @@ from zonegw.config import gateway as config
 from zonegw.data import completeness
 from zonegw.data.completeness import HEAD_BYTES
 from zonegw.identity.static_tokens import create_token
-from zonegw.images.images import Changes
+from zonegw.images.writes import Changes
 from zonegw.main import Gateway
 
 pytestmark = pytest.mark.slow

@@ -7,8 +7,8 @@ import pytest
 from tests.harness.gateway import Zone
 from zonegw.access.identity import Identity
 from zonegw.identity.static_tokens import with_implied
-from zonegw.images.images import Changes, Request
 from zonegw.images.members import Members
+from zonegw.images.writes import Changes, Request
 
 
 @pytest.mark.slow

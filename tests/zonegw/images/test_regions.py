@@ -12,7 +12,7 @@ from tests.harness.gateway import running, settings, until
 from tests.harness.state_life import imported, uuid_of
 from zonegw.access.identity import Identity
 from zonegw.database import level
-from zonegw.images.images import Changes, Request
+from zonegw.images.writes import Changes, Request
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, NAME_MAX_CHARS
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge
 from zonegw.images import sizes
-from zonegw.images.images import Changes, Request
+from zonegw.images.writes import Changes, Request
 
 WIDE = "\N{GRINNING FACE}"  # four bytes
 ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))

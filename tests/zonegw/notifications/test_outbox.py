@@ -9,7 +9,7 @@ from zonegw.access.identity import Identity
 from zonegw.blobs.data import Data
 from zonegw.config.notifications import NotificationRules
 from zonegw.errors import ConfigError, OutcomeUnknown
-from zonegw.images.images import Request
+from zonegw.images.writes import Request
 from zonegw.notifications import broker, outbox
 
 

@@ -14,7 +14,7 @@ from tests.harness.gateway import running, until
 from tests.zonegw.sync.test_drainer import lose
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
-from zonegw.images.images import Changes, Request
+from zonegw.images.writes import Changes, Request
 
 ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))
 QUICK = {"retry_delay_min_s": 0.001, "retry_delay_max_s": 0.01, "uplink_attempt_s": 30, "uplink_deadline_s": 60}

@@ -15,7 +15,7 @@ from tests.zonegw.sync.test_drainer import fence
 from zonegw.access.identity import Identity
 from zonegw.database.store import unpack
 from zonegw.errors import Forbidden, NotFound
-from zonegw.images.images import Changes, Request
+from zonegw.images.writes import Changes, Request
 from zonegw.sync.drainer import Drainer
 
 pytestmark = pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Admission to the Images API: who asks, when the request may begin, and the headers of every answer."""
+"""Admission to the Images API: authentication, fair queueing of requests, and the headers of every response."""
 
 import re
 from typing import Protocol
@@ -27,12 +27,13 @@ from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.identity.authenticator import Authenticator, Client, Credentials
 from zonegw.metrics import TRANSFERS, GatewayMetrics
 
-# The feed position of an answer. A client that sends it back never reads an older catalogue, from any gateway.
+# The header with a response's changefeed position. A client that sends it back never reads an older catalogue, from any
+# gateway.
 REVISION = "X-Zonegw-Revision"
-# "cached": Keystone could not be asked, and the token is one that it has confirmed before.
+# This header is "cached" if Keystone was unavailable, and the token was accepted because Keystone confirmed it earlier.
 IDENTITY_HEADER = "X-Zonegw-Identity"
 _IS_CACHED = web.RequestKey("is_cached", bool)
-# Of one address in one iteration of the event loop. They take a quarter of a millisecond.
+# Health checks that one client address may start per event loop iteration. They take a quarter of a millisecond.
 _HEALTH_CHECKS_AT_ONCE = 4
 # Canonical paths that need no token.
 OPEN_ROUTES = frozenset(
@@ -48,12 +49,12 @@ OPEN_ROUTES = frozenset(
     }
 )
 _WRITES = frozenset({"POST", "PUT", "PATCH", "DELETE"})
-# After these answers, OpenStack's clients send a request again by themselves.
+# The HTTP statuses after which OpenStack's clients retry a request automatically.
 _REPEATED = (401, 503)
 
 
 class Status(Monitored, Protocol):
-    """State of the gateway, and how current its catalogue is."""
+    """The gateway's state and the staleness of its catalogue, as request admission needs them."""
 
     @property
     def state(self) -> str: ...
@@ -68,8 +69,11 @@ class Status(Monitored, Protocol):
 
 
 class ImagesAdmission(Admission):
-    """Requires a valid token for all but OPEN_ROUTES, and for OPERATORS_ROUTES an administrator's unless the client is
-    on this machine. No request costs more than a few headers before that."""
+    """Authenticates and queues each request to the Images API before its handler runs.
+
+    All routes except `OPEN_ROUTES` need a valid token. `OPERATORS_ROUTES` need an administrator's token, or a client on
+    this machine. Before authentication, a request costs no more than reading a few headers.
+    """
 
     def __init__(
         self, config: Config, status: Status, metrics: GatewayMetrics, authenticator: Authenticator, answers: Answers
@@ -82,16 +86,19 @@ class ImagesAdmission(Admission):
         self._cors = Cors(config.cors)
         self._links = Links(config.public_url, config.trusted_proxies)
         self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
-        # Requests that have arrived together share the check of their token.
+        # Requests that arrive together with the same token share one token check.
         self._moment: object = None
         self._checked: dict[str | None, Client | None] = {}
-        # Requests that wait hold connections, of which other projects need some too.
+        # Waiting requests hold connections, so each project gets only a share of the connection limit.
         self._admitted = Shares(self._connections.open_max)
         self._running = FairQueue(config.limits.requests_max, "requests (limits.requests_max)")
 
     def rewritten(self, request: web.Request) -> web.Request | None:
-        """Serves `//v2/images` and `/v2.0/images` as `/v2/images`: an endpoint in a catalogue may end in a slash, or
-        name a minor version."""
+        """Return the request with a normalized path, or None if its path needs no change.
+
+        `//v2/images` and `/v2.0/images` become `/v2/images`, because an endpoint in Keystone's service catalogue may
+        end in a slash or name a minor version.
+        """
         url = request.rel_url
         if (given := url.raw_path).startswith("/v2/") and "//" not in given:
             return None
@@ -141,10 +148,13 @@ class ImagesAdmission(Admission):
         if self._config.cors.allowed_origin:
             self._cors.stamp(request, response)
 
-    # Who asks.
+    # Authentication.
 
     def _known(self, request: web.Request) -> Client | None:
-        """The client, if its token is good without a question to Keystone."""
+        """Return the request's client if its token can be validated without calling Keystone, otherwise None.
+
+        Also adds the client's address and global request ID to the request's log fields.
+        """
         headers = request.headers
         notes = notes_of(request)
         if self._config.trusted_proxies:
@@ -160,7 +170,7 @@ class ImagesAdmission(Admission):
         return self._checked[token]
 
     async def _identified(self, request: web.Request) -> Client:
-        """Raises what `Authenticator.identify` does."""
+        """Authenticate the request, calling Keystone if necessary. Raises the errors of `Authenticator.identify`."""
         connections = self._connections
         headers = request.headers
         sender = self._links.client(request) or connections.owner(request.protocol)
@@ -171,12 +181,16 @@ class ImagesAdmission(Admission):
             with connections.identifying(request.protocol):
                 return await self._authenticator.identify(shown)
         except GatewayError:
-            await connections.turn(request.protocol)  # refusals wait for each other, not valid tokens for them
+            # Refusals queue behind each other, so that they don't delay requests with valid tokens.
+            await connections.turn(request.protocol)
             raise
 
     def _admit(self, request: web.Request, client: Client, path: str | None) -> str:
-        """Give the request its identity; returns the caller whose shares it uses. Raises Forbidden and
-        UnsupportedMediaType."""
+        """Attach the client's identity to the request, and return the name under which the request is queued ("project
+        ID").
+
+        Raises Forbidden if the route needs an administrator, and UnsupportedMediaType for a compressed body.
+        """
         who = request._state[IDENTITY] = self._config.policy.recognise(client.identity)
         notes = notes_of(request)
         caller = f"project {who.project}"
@@ -192,11 +206,16 @@ class ImagesAdmission(Admission):
             raise UnsupportedMediaType("send the body without Content-Encoding")
         return caller
 
-    # When it begins.
+    # Queueing.
 
     async def _turn_without_token(self, request: web.Request, path: str | None) -> None:
-        """It needs no place: a balancer may have used its connection for a busy project before."""
-        if path == "/healthcheck" or path in PROBE_PATHS:  # a balancer shares its address with everybody
+        """Wait until the fair scheduling of clients lets an unauthenticated request start.
+
+        The request takes no slot of `limits.requests_max`, because a load balancer may have used the same connection
+        for a busy project before.
+        """
+        # Health checks have their own queue, because all of a load balancer's clients share its address.
+        if path == "/healthcheck" or path in PROBE_PATHS:
             await self._health_checks.begin(self._connections.owner(request.protocol))
         else:
             await self._connections.turn(request.protocol)
@@ -204,7 +223,12 @@ class ImagesAdmission(Admission):
     async def _in_turn(
         self, request: web.Request, handler: Handler, caller: str, needs_place: bool
     ) -> web.StreamResponse:
-        """Transfers need no place here. They have queues of their own, take hours, and their clients poll meanwhile."""
+        """Queue the request fairly among projects, and then run its handler. Raises Unavailable if too many requests
+        wait.
+
+        With `needs_place`, the request holds a slot of `limits.requests_max`. Data transfers don't: they have their own
+        queues and can take hours, during which their clients poll.
+        """
         if not self._admitted.take_if_free(caller):
             raise Unavailable("too many requests are waiting (limits.connections_max); try again later")
         has_place = False
@@ -223,7 +247,11 @@ class ImagesAdmission(Admission):
 
 
 def begin(request: web.Request, limits: Limits) -> None:
-    """What every request needs, also one that another gateway has admitted. Raises BadRequest."""
+    """Prepare a request for its handler: set the request ID for logging, validate the host headers, and parse
+    `?wait=registry`. Raises BadRequest.
+
+    Requests that another gateway of the group has forwarded need this too.
+    """
     CURRENT_ID.set(request_id(request))
     header = request.headers.get
     if not (header("Host", "") + header("X-Forwarded-Host", "") + header("X-Forwarded-Proto", "")).isascii():
@@ -233,7 +261,10 @@ def begin(request: web.Request, limits: Limits) -> None:
 
 
 def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:
-    """The seconds of `?wait=registry&timeout=SECONDS` of a write. Raises BadRequest."""
+    """Return how many seconds a write should wait for the registry, according to `?wait=registry&timeout=SECONDS`.
+
+    Returns None if the client doesn't want to wait. Raises BadRequest for invalid values.
+    """
     if not request.rel_url.raw_query_string or request.match_info.http_exception is not None:
         return None
     wait = request.query.get("wait")

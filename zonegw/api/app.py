@@ -48,7 +48,7 @@ def images_routes(
     cache: CacheV2,
     encryption_keys: EncryptionKeys,
 ) -> list[web.RouteDef]:
-    """The routes that work on the zone's database."""
+    """Build the routes of the Images API whose handlers use the zone's database."""
     limits = config.limits
     links = Links(config.public_url, config.trusted_proxies)
     importing = ImportV2(images, data, imports, stores, limits)
@@ -78,7 +78,9 @@ def build_images_app(
     authenticator: Authenticator,
     answers: Answers,
 ) -> web.Application:
-    """The application of one gateway, with the `images_routes`."""
+    """Build a gateway's Images API application from `routes` (see `images_routes`), and add the routes for the console,
+    discovery and monitoring.
+    """
     links = Links(config.public_url, config.trusted_proxies)
     admission = ImagesAdmission(config, status, metrics, authenticator, answers)
     app = admission.application(body_max_bytes=config.limits.json_body_max_bytes)
@@ -93,7 +95,9 @@ def build_images_app(
 
 
 def build_forwarded_images_app(routes: list[web.RouteDef], limits: Limits) -> web.Application:
-    """For requests that another gateway of the group has admitted, and whose answers it passes on."""
+    """Build the application that serves Images API requests which another gateway of the group has authenticated and
+    forwarded.
+    """
 
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:

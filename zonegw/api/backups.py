@@ -1,4 +1,6 @@
-"""What `zonegw server` asks its zone's gateway besides the Images API."""
+"""Routes outside the Images API that `zonegw server` uses to list backups, get temporary access to them, and check
+whether a zone is alive.
+"""
 
 from dataclasses import dataclass
 

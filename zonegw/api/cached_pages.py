@@ -1,7 +1,7 @@
-"""The answers to recent reads of images, for as long as nothing has changed that they were made of.
+"""A cache of encoded responses ("pages") to requests that list or show images.
 
-A page belongs to one identity, with all of its roles and scopes, and one query. All pages go with the next commit of
-the database and with new access rules, so none is ever older than what a new read would show.
+A page is keyed by the query and by the client's identity, including all roles and scopes. Each database commit and each
+change of the access rules clears the cache, so a cached page is never staler than a new read.
 """
 
 from collections import OrderedDict
@@ -14,19 +14,21 @@ from zonegw.access.identity import Identity
 from zonegw.api.context import encoded_response, identity
 from zonegw.images.images import Images
 
-# Some hundred usual pages. Beyond it the oldest go.
+# The cache's size limit: a few hundred typical pages. Beyond it, the oldest pages are evicted.
 PAGES_MAX_BYTES = 8 << 20
-# A cached page takes no turns, so it must be sent in about the time of any short request.
+# A cached page bypasses the time slicing of lists, so sending it must take about as long as any short request.
 PAGE_MAX_BYTES = 256 << 10
-# For the identity and the objects around a page.
+# The estimated overhead of a cache entry: the identity and the Python objects around the page.
 _ENTRY_BYTES = 2048
 
 Made = tuple[list[bytes], bool]
-"""The JSON of a page in pieces, and whether that may be cached."""
+"""A rendered page: the pieces of its JSON, and whether it may be cached."""
 
 
 class CachedPages:
-    """The pages of one gateway, for as long as its role stays the same."""
+    """A gateway's cache of responses that list or show images. An instance lasts until the gateway's role in its group
+    changes.
+    """
 
     def __init__(self, images: Images) -> None:
         self._images = images
@@ -37,15 +39,18 @@ class CachedPages:
     async def answer(
         self, request: web.Request, make: Callable[[web.Request], Awaitable[Made]], *, variant: bool = False
     ) -> web.StreamResponse:
-        """The page of a request. What `make` lets be cached may depend only on the committed database, the access
-        rules, the identity, the URL and `variant`. It runs in a block of `Turns.listing`."""
+        """Respond to a list request from the cache, calling `make` to render the page on a miss.
+
+        A page that `make` declares cacheable may depend only on the committed database, the access rules, the identity,
+        the URL and `variant`. `make` runs inside `Turns.listing`.
+        """
         key = identity(request), request.raw_path, variant
         self._renew()
         if (kept := self._pages.get(key)) is not None:
             return _response(kept[0])
         async with self._images.turns.listing(key[0].project):
             version = self._renew()
-            if (kept := self._pages.get(key)) is not None:  # it has waited for an equal request
+            if (kept := self._pages.get(key)) is not None:  # an identical request cached it during the wait
                 return _response(kept[0])
             pieces, may_keep = await make(request)
         if may_keep and self._renew() == version:
@@ -53,7 +58,9 @@ class CachedPages:
         return _response(pieces)
 
     def single(self, request: web.Request, make: Callable[[web.Request], Made], *, variant: bool) -> web.Response:
-        """The same for one image, which is one piece and needs no turns."""
+        """Respond to a request for one image from the cache, calling `make` on a miss. `make` must return the JSON in
+        one piece.
+        """
         key = identity(request), request.raw_path, variant
         self._renew()
         if (kept := self._pages.get(key)) is not None:
@@ -64,7 +71,9 @@ class CachedPages:
         return encoded_response(pieces[0])
 
     def _renew(self) -> object:
-        """Drop all pages if anything has changed; returns the present version."""
+        """Clear the cache if the database or the access rules have changed, and return their current combined
+        version.
+        """
         images = self._images
         version = images.predecessors.version(), images.policy.version, images.protections.version
         if version != self._version:

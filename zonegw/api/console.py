@@ -1,4 +1,4 @@
-"""What the console needs besides the Images API: its page, the zone's state, and parked writes.
+"""The routes that the web console needs besides the Images API: its page, the zone's state, and parked writes.
 
 The page reads images from the Images API itself, so the caller's rights apply to them without further code.
 """
@@ -23,13 +23,13 @@ OVERVIEW_PATH = "/zonegw/v1/overview"
 _PARKED_PATH = "/zonegw/v1/parked"
 _RULE = "operate_zone"
 PARKED_ROWS_MAX = 100
-# Of one write: enough to recognize it. `zonegw parked show` has all of it.
+# Limits for the summary of a parked write: enough to recognize it. `zonegw parked show` prints the whole write.
 _CHANGED_MAX = 8
 _VALUE_CHARS_MAX = 40
 
 
 class State(Protocol):
-    """The gateway's status."""
+    """The part of the gateway's status that the console shows."""
 
     @property
     def state(self) -> str: ...
@@ -40,7 +40,7 @@ class State(Protocol):
 
 
 class Parked(Protocol):
-    """The use cases on parked writes."""
+    """The operations on parked writes that the console offers."""
 
     def listed(self, after: int, rows: int) -> list[ParkedRow]: ...
 
@@ -51,7 +51,9 @@ class Parked(Protocol):
 
 @dataclass(slots=True)
 class Console:
-    """Handlers that every gateway answers itself, also one of a group without a quorum."""
+    """Handlers of the console's page and zone overview. Every gateway serves them locally, even if its group has no
+    quorum.
+    """
 
     config: Config
     status: State
@@ -60,7 +62,11 @@ class Console:
         return [*Page("gateway").routes(), web.get(OVERVIEW_PATH, self.overview, allow_head=False)]
 
     async def overview(self, request: web.Request) -> web.Response:
-        """A tenant learns only what the headers of every answer say too."""
+        """Respond with the zone's state and the caller's identity.
+
+        Only operators get the full status. Tenants get the state and staleness, which every response has in its headers
+        anyway.
+        """
         who = identity(request)
         status = self.status
         return json_response(
@@ -127,7 +133,9 @@ class ParkedApi:
         return _decided(request, await self.parked.discard(position, confirmed=confirmed))
 
     async def _asked(self, request: web.Request, option: str) -> tuple[int, bool]:
-        """The position, and the body's only option. Raises Forbidden, BadRequest."""
+        """Authorize a retry or discard request, and return the parked write's position and the boolean `option` from
+        the body. Raises Forbidden, BadRequest.
+        """
         self.policy.require(_RULE, identity(request))
         position = whole("position", request.match_info["position"])
         body = await json_body(request, self.limits)
@@ -137,7 +145,10 @@ class ParkedApi:
 
 
 def _setting(name: str, value: object) -> str:
-    """Properties go without their values, which may be protected also from administrators."""
+    """Format a changed attribute as `name = value` for the summary of a parked write.
+
+    A property is shown without its value, which may be protected even from administrators.
+    """
     return name if name.startswith("properties.") else f"{name} = {value!s:.{_VALUE_CHARS_MAX}}"
 
 

@@ -1,6 +1,6 @@
-"""What the handlers of the Images API share: the client's identity, JSON bodies and answers, links.
+"""Functions that the Images API's handlers share: the client's identity, JSON bodies and responses, and links.
 
-Handlers raise the errors of `zonegw.errors`; `zonegw.api.refusals` turns them into answers.
+Handlers raise the errors of `zonegw.errors`; `zonegw.api.refusals` turns them into responses.
 """
 
 import asyncio
@@ -26,17 +26,17 @@ from zonegw.key_manager.barbican import ClientTokens
 from zonegw.records import Image
 
 OCTETS = "application/octet-stream"
-# Seconds for which the client waits for the registry's answer to its write. Without it this zone's answer is enough.
+# How many seconds the client waits for the registry to confirm its write. If unset, this zone's commit is enough.
 WAIT_S = web.RequestKey("wait_s", float)
 IDENTITY = web.RequestKey("identity", Identity)
 # `Links.base` of a request that another gateway of the group has forwarded.
 BASE_URL = web.RequestKey("base_url", str)
-# The answer is from a gateway that can't reach a majority of its group.
+# Whether the response comes from a gateway that can't reach a majority of its group.
 IS_STALE = web.RequestKey("is_stale", bool)
-# The feed position of a group's leader when it answered about this request. The gateway's own may lag.
+# The changefeed position that the group's leader reported for this request. This gateway's own position may lag.
 LEADER_CURSOR = web.RequestKey("leader_cursor", str)
 DECODING = web.AppKey("decoding", Decoding)
-# A long list is sent in pieces of this size and one image more.
+# A long list is sent in pieces of this size, which a piece may exceed by one image.
 _PIECE_BYTES = 1 << 16
 
 
@@ -46,7 +46,9 @@ def identity(request: web.Request) -> Identity:
 
 
 def caller(request: web.Request) -> Request:
-    """The client's identity, request ID and wait, as use cases take them."""
+    """Return the request context that use cases take: the client's identity, the request ID, and how long to wait for
+    the registry.
+    """
     return Request(identity(request), request_id(request), request._state.get(WAIT_S))
 
 
@@ -64,18 +66,20 @@ def json_response(body: Any, *, status: int = 200, headers: dict[str, str] | Non
 
 
 def encoded_response(text: bytes, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
-    """An answer with JSON that is encoded already."""
+    """Return a response whose body is the already encoded JSON `text`."""
     return web.Response(status=status, body=text, content_type="application/json", headers=headers)
 
 
 def content_type(request: web.Request) -> str:
-    """The type of the body without parameters. aiohttp's own parser takes a second for a header full of semicolons."""
+    """Return the request's Content-Type without parameters. aiohttp's own parser takes a second for a header full of
+    semicolons.
+    """
     text = request.headers.get("Content-Type", OCTETS).partition(";")[0].strip().lower()
     return text.encode("ascii", "replace").decode()
 
 
 class _ImageList:
-    """The text `{"images": [...], **others}` in pieces."""
+    """An incremental encoder of the JSON `{"images": [...], **others}`, which it splits into pieces for sending."""
 
     def __init__(self, encode: Callable[[Image], bytes]) -> None:
         self._encode = encode
@@ -106,15 +110,17 @@ async def images_text(
     images: list[Image],
     **others: str,
 ) -> list[bytes]:
-    """The pieces of `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up
-    other requests."""
+    """Encode `{"images": [...], **others}` as JSON, and return it in pieces.
+
+    The images are encoded in time slices, because encoding a large page at once would block other requests.
+    """
     text = _ImageList(encode)
     await turns.apply(identity(request).project, text.add, images)
     return text.ended(others)
 
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:
-    """The body, which stays with the request. Raises TimeoutError."""
+    """Read and return the request's whole body, which is cached for later calls. Raises TimeoutError."""
     if (body := arrived(request)) is not None:
         return body
     async with asyncio.timeout(limits.json_body_max_s):
@@ -122,9 +128,14 @@ async def whole_body(request: web.Request, limits: Limits) -> bytes:
 
 
 async def json_body(request: web.Request, limits: Limits, *, any_type: bool = False) -> Any:
-    """The decoded body, whatever type it claims to have: OpenStack clients send octets, and curl a form. A web page can
-    make a browser send such types to any address, so they are refused from there, unless `any_type` accepts all.
-    Raises UnsupportedMediaType, BodyTooLarge, BadRequest, TimeoutError."""
+    """Read the request's body and decode it as JSON.
+
+    The Content-Type is normally ignored, because OpenStack clients declare an octet stream, and curl a form. But a web
+    page can make a browser post a form to any address. So a request with an Origin header must declare JSON or an octet
+    stream, unless `any_type` is set.
+
+    Raises UnsupportedMediaType, BodyTooLarge, BadRequest, TimeoutError.
+    """
     if not any_type and "Origin" in request.headers and content_type(request) not in ("application/json", OCTETS):
         raise UnsupportedMediaType(f"send the body as application/json, not {content_type(request)}")
     if (request.content_length or 0) > limits.json_body_max_bytes:
@@ -142,8 +153,10 @@ _Row = TypeVar("_Row")
 def page(
     rows: list[_Row], query: Mapping[str, str], default: int, name: Callable[[_Row], str]
 ) -> tuple[list[_Row], bool]:
-    """The rows that `limit` and `marker` ask for, and whether more follow. `name` is what a marker names. Raises
-    BadRequest."""
+    """Return the rows that the query's `limit` and `marker` select, and whether more rows follow.
+
+    `default` is the default limit, and `name` returns the string by which a marker identifies a row. Raises BadRequest.
+    """
     limit = query.get("limit") or str(default)
     if not (limit.isascii() and limit.isdigit()) or len(limit) > 9:
         raise BadRequest(f"limit must be a whole number, not {limit!r:.60}")
@@ -155,14 +168,14 @@ def page(
     return rows[: int(limit)], 0 < int(limit) < len(rows)
 
 
-# Peers of connections for which it is remembered whether they are trusted proxies: parsing an address is slow.
+# Size of the cache that records whether a remote address is a trusted proxy. Parsing an address is slow.
 _ADDRESSES_KEPT_MAX = 256
-# Of one proxy in `Forwarded`, which defines four.
+# The most parameters that are parsed from one proxy's element of `Forwarded`. The standard defines four.
 _PARAMETERS_MAX = 16
 
 
 class Links:
-    """The address under which clients reach this API, for links in answers."""
+    """Determines the API's public base URL and a client's real address, taking trusted proxies into account."""
 
     def __init__(self, public_url: str | None, trusted_proxies: Sequence[Network]) -> None:
         self._public_url = public_url
@@ -170,8 +183,10 @@ class Links:
         self._is_trusted = lru_cache(_ADDRESSES_KEPT_MAX)(self._is_in_networks)
 
     def base(self, request: web.Request) -> str:
-        """Base URL without a trailing slash: the configured one, else that of a trusted proxy's headers, else that of
-        the request."""
+        """Return the base URL for links in responses, without a trailing slash.
+
+        It is the configured `public_url`, or else comes from a trusted proxy's headers, or else from the request.
+        """
         if BASE_URL in request:
             return request[BASE_URL]
         if self._public_url:
@@ -185,35 +200,40 @@ class Links:
         return f"{scheme}://{host}/{prefix}".rstrip("/")
 
     def client(self, request: web.Request) -> str | None:
-        """The address that a trusted proxy had the request from; None without such a proxy."""
+        """Return the client address that a trusted proxy reports, or None if no trusted proxy reports one."""
         if not self._is_trusted(request.remote):
             return None
         return _last(request, "X-Forwarded-For") or forwarded_for(request) or None
 
     def _is_in_networks(self, address: str | None) -> bool:
-        if not self._trusted or not address:  # a client of the operator's socket has an empty one
+        if not self._trusted or not address:  # a client of the operator's socket has an empty address
             return False
         return any(ip_address(address) in network for network in self._trusted)
 
 
 def forwarded_for(request: web.Request) -> str:
-    """The client of the last proxy in the header `Forwarded`, without a port; "" if it names none."""
+    """Return the client address that the last proxy put into the `Forwarded` header, without a port, or "" if there is
+    none.
+    """
     node = _parameters(_last(request, "Forwarded")).get("for", "")
     found = re.fullmatch(r"\[([^]]*)\](?::\w+)?|([^:]*):\w+", node)
     return node if found is None else found[1] or found[2] or ""
 
 
 def _parameters(element: str) -> dict[str, str]:
-    """What one proxy says in `Forwarded` (RFC 7239). Many leave out the quotes around an address with a port."""
+    """Parse one proxy's element of the `Forwarded` header (RFC 7239) into its parameters.
+
+    Quotes are optional here, because many proxies omit them around an address with a port.
+    """
     pairs = (part.partition("=") for part in element.split(";", _PARAMETERS_MAX) if part.isascii())
     return {name.strip().lower(): value.strip().strip('"') for name, _, value in pairs}
 
 
 def _last(request: web.Request, header: str) -> str:
-    """The last value of a forwarding header: that of the proxy before the gateway."""
+    """Return the last value of a forwarding header, which the proxy nearest to the gateway added."""
     return ",".join(request.headers.getall(header, ())).rpartition(",")[2].strip()
 
 
 def _first(request: web.Request, header: str) -> str:
-    """The first value of a forwarding header: that of the proxy which the client reached."""
+    """Return the first value of a forwarding header, which the proxy nearest to the client added."""
     return request.headers.get(header, "").partition(",")[0].strip()

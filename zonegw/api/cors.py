@@ -22,7 +22,7 @@ _REQUESTED_METHOD = "Access-Control-Request-Method"
 
 
 def is_preflight(request: web.Request) -> bool:
-    """Whether an OPTIONS request is a CORS preflight, which browsers send without a token."""
+    """Return whether an OPTIONS request is a CORS preflight, which browsers send without a token."""
     return "Origin" in request.headers and _REQUESTED_METHOD in request.headers
 
 
@@ -50,7 +50,7 @@ class Cors:
         return web.Response(headers=headers)
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Add the headers that let the page read an answer."""
+        """Add the CORS headers that let a web page of an allowed origin read the response."""
         origin = self._allowed(request)
         response.headers["Vary"] = "Origin"
         if origin is None:
@@ -62,7 +62,7 @@ class Cors:
             response.headers["Access-Control-Expose-Headers"] = ",".join(self._rules.expose_headers)
 
     def _allowed(self, request: web.Request) -> str | None:
-        """The page's origin as the browser must read it; None if the page may do nothing."""
+        """Return the value for Access-Control-Allow-Origin, or None if the request has no allowed origin."""
         origin = request.headers.get("Origin")
         allowed = self._rules.allowed_origin
         if origin is None:

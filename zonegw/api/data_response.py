@@ -1,4 +1,4 @@
-"""Responses with image data from any source."""
+"""HTTP responses that send image data, from a local file or from a stream."""
 
 from aiohttp import web
 
@@ -10,7 +10,7 @@ from zonegw.config.limits import Limits
 async def send_data(
     request: web.Request, data: Data, limits: Limits, headers: dict[str, str] | None = None
 ) -> web.StreamResponse:
-    """Respond with the data, or with the range that is asked for."""
+    """Respond with the image data, or with the requested byte range of them."""
     headers = headers or {"Content-Type": "application/octet-stream"}
     if data.file is not None:
         return await send_file(request, data.file, headers, limits)

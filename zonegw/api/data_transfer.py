@@ -23,20 +23,21 @@ from zonegw.stores.disk import DiskHangs
 
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
-# Several pieces of each upload are on their way to disks and other gateways, and there are hundreds of uploads.
+# Pieces are small, because each of hundreds of uploads has several in flight to disks and other gateways.
 PIECE_BYTES = 256 << 10
 _WHOLE_PIECE_MIN_BYTES = 96 << 10
-# The size of the client's whole file.
+# The header in which a client announces the size of its whole file.
 SIZE_HEADER = "X-OpenStack-Image-Size"
-# From a balancer that has seen an earlier attempt. A client can harm only itself with it.
+# The header with which a load balancer marks an upload as a retry. A client that forges it can harm only itself.
 REPEATED_HEADER = "X-Zonegw-Repeated"
+# Headers with a size or checksum, by which a truncated retry would be detected.
 _PROOFS = (SIZE_HEADER, "Content-MD5", "x-image-meta-size", "x-image-meta-checksum")
 _IS_ADMITTED = web.RequestKey("is_admitted", bool)
 _FIRST_PIECE = web.RequestKey("first_piece", bytes)
 
 
 class Downloads:
-    """Sends image data in answers, to at most `downloads_max` clients at a time."""
+    """Sends image data to clients, with at most `limits.downloads_max` downloads at a time."""
 
     def __init__(self, limits: Limits, reports: Reports | None = None) -> None:
         self._limits = limits
@@ -49,8 +50,10 @@ class Downloads:
         find: Callable[[], Awaitable[tuple[Image, Data] | None]],
         headers_of: Callable[[Image], dict[str, str]],
     ) -> web.StreamResponse | None:
-        """Answer with the data, which are looked for once a place is free; None if there are none. Raises Unavailable
-        while too many downloads wait."""
+        """Wait for a download slot, look up the image data with `find`, and respond with them.
+
+        Returns None if the image has no data. Raises Unavailable if too many downloads are waiting.
+        """
         async with self._places.place(identity(request).project):
             for is_last in (False, True):
                 if (found := await find()) is None:
@@ -58,7 +61,7 @@ class Downloads:
                 image, data = found
                 try:
                     return await send_data(request, data, self._limits, headers_of(image))
-                except DataUnavailable as error:  # the file may just have been evicted, or set aside
+                except DataUnavailable as error:  # the file may just have been evicted, or marked corrupt
                     if is_last or data.file is None or isinstance(error, DiskHangs):
                         raise
                 finally:
@@ -68,17 +71,20 @@ class Downloads:
 
 
 async def has_data(request: web.Request, limits: Limits) -> bool:
-    """Whether the body has a byte. glanceclient sends an empty one if it has no data. Raises what `received` does."""
+    """Return whether the request's body is non-empty; glanceclient sends an empty body if it has no data.
+
+    The piece that this reads is kept for `received`. Raises BadRequest if the client sends too slowly.
+    """
     if _FIRST_PIECE not in request:
         request[_FIRST_PIECE] = await anext(received(request, limits), b"") if request.body_exists else b""
     return bool(request[_FIRST_PIECE])
 
 
 async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]:
-    """The body in pieces. Raises BadRequest if the client sends too slowly."""
+    """Yield an upload's body in pieces. Raises BadRequest if the client sends too slowly."""
     idle_s = limits.upload_idle_max_s
     rate = limits.transfer_bytes_per_s_min
-    request.content.set_read_chunk_size(limits.read_buffer_bytes)  # it is small while the upload waits
+    request.content.set_read_chunk_size(limits.read_buffer_bytes)  # the buffer is small while the upload waits
     if first := request.get(_FIRST_PIECE):
         yield first
     try:
@@ -91,15 +97,21 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
 
 
 def admission_of(request: web.Request) -> Callable[[], None]:
-    """For `ImageData.upload`."""
+    """Return the `on_admitted` callback for `ImageData.upload`. It notes in the request that the zone has recorded this
+    upload attempt, so that `exhaust` skips it.
+    """
     return partial(request.__setitem__, _IS_ADMITTED, True)
 
 
 async def exhaust(request: web.Request, limits: Limits) -> None:
-    """Before a refusal that clients repeat: read the body of an upload that the zone does not remember to its end.
-    Nova's repetition is then empty, which any gateway refuses. After an early answer it could be the rest of the file.
+    """Read and discard the body of a refused upload, so that an automatic retry can't store a truncated image.
 
-    Not for clients without a token, whose size would expose a rest, or that watch for early answers, as curl does."""
+    Nova retries without rewinding its file. After an early response, it could upload only the remainder. After the
+    whole body was read, its retry is empty, which every gateway refuses.
+
+    Nothing is read if the zone has recorded the attempt, or if the client has sent no token, has announced a size or
+    checksum that would reveal a truncation, or watches for early responses (`Expect`), as curl does.
+    """
     headers = request.headers
     is_exempt = "Expect" in headers or any(headers.get(name, "0") != "0" for name in _PROOFS)
     if is_exempt or _IS_ADMITTED in request or "X-Auth-Token" not in headers or not request.body_exists:
@@ -113,7 +125,10 @@ async def exhaust(request: web.Request, limits: Limits) -> None:
 
 
 async def _next_piece(request: web.Request) -> bytes:
-    """Empty at the end. A body is taken as the socket gave it, without a copy, unless its chunks are small."""
+    """Read the next piece of the request's body; return b"" at its end.
+
+    Data are returned as the socket delivered them, without a copy, except that small HTTP chunks are joined.
+    """
     piece, ends_chunk = await request.content.readchunk()
     if ends_chunk and len(piece) < _WHOLE_PIECE_MIN_BYTES:
         return piece + await request.content.read(PIECE_BYTES)
@@ -121,7 +136,7 @@ async def _next_piece(request: web.Request) -> bytes:
 
 
 def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
-    """What a PUT of data in the Images API v2 asks for. Raises BadRequest."""
+    """Build the `Upload` for a PUT of image data in the Images API v2. Raises BadRequest for invalid headers."""
     uuid = request.match_info["id"].lower()
     size = announced_size(request)
     md5 = announced_md5(request)
@@ -131,8 +146,10 @@ def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool
 
 
 def announced_size(request: web.Request) -> int | None:
-    """Size of the data according to the client. glanceclient and openstacksdk send it with a chunked body; 0 means that
-    it is unknown."""
+    """Return the data size in bytes that the client has announced, or None if it is unknown.
+
+    With a chunked body, glanceclient and openstacksdk send the size in `SIZE_HEADER`, where 0 means unknown.
+    """
     text = request.headers.get(SIZE_HEADER)
     if text is None:
         return request.content_length
@@ -142,8 +159,10 @@ def announced_size(request: web.Request) -> int | None:
 
 
 def announced_md5(request: web.Request) -> str | None:
-    """md5 of the data according to the client, in hexadecimal. The header has it in base64, as HTTP specifies, or in
-    hexadecimal, as Glance does."""
+    """Return the hash in the request's Content-MD5 header in hexadecimal, or None without that header.
+
+    The header may be in base64, as HTTP specifies, or in hexadecimal, as in Glance.
+    """
     text = request.headers.get("Content-MD5")
     if not text:
         return None

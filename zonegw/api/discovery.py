@@ -1,4 +1,4 @@
-"""Discovery: versions, schemas and the OpenAPI document."""
+"""The routes by which clients discover the API: its versions, JSON schemas and OpenAPI document."""
 
 import importlib.resources
 from dataclasses import dataclass, field
@@ -13,12 +13,12 @@ from zonegw.errors import NotFound
 
 CURRENT = "v2.18"
 SUPPORTED = tuple(f"v2.{minor}" for minor in (17, 16, 15, 14, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0))
-# With HEAD, which comes with GET, the methods with which balancers check a service. HAProxy's default is `OPTIONS /`.
+# The methods that load balancers use for health checks; a GET route also serves HEAD. HAProxy's default is `OPTIONS /`.
 PROBES = ("GET", "OPTIONS")
-# Written by hand. Tests compare it with the routes and with answers.
+# This document is not generated. Tests compare it with the routes and with real responses.
 OPENAPI = importlib.resources.files("zonegw.api") / "openapi.json"
 
-# Paths outside of the API, which Glance answers with its versions.
+# Patterns for the paths outside the API, to which Glance responds with its list of versions.
 _INSIDE = "(?:v2|console)(?:/|$)|zonegw/|(?:versions|healthcheck|livez|readyz|metrics)$"
 _OTHER_PATHS = f"/{{other:(?!{_INSIDE}).+}}"
 _OTHER_PATHS_WITH_V1 = f"/{{other:(?!v1/|{_INSIDE}).+}}"
@@ -26,7 +26,9 @@ _OTHER_PATHS_WITH_V1 = f"/{{other:(?!v1/|{_INSIDE}).+}}"
 
 @dataclass(slots=True)
 class Discovery:
-    """Handlers. `versions_v1` are the versions of the Images API v1; none if it is switched off."""
+    """Handlers for API versions, schemas and the OpenAPI document. `versions_v1` is empty if the Images API v1 is
+    disabled.
+    """
 
     links: Links
     versions_v1: tuple[str, ...] = field(default=())

@@ -11,12 +11,14 @@ from zonegw.api.context import identity, json_body
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, OutcomeUnknown, RegistryAway, RegistryRefused
 
-# What the registry takes.
+# The longest failure reason that the registry accepts.
 FAILURE_CHARS_MAX = 255
 _USAGE = 'the body must be {"backup": "UUID", "failure": null}, or have the reason as "failure"'
 
 
 class Registry(Protocol):
+    """The part of the registry link that records the results of restore drills."""
+
     @property
     def up(self) -> bool: ...
 
@@ -25,7 +27,9 @@ class Registry(Protocol):
 
 @dataclass(slots=True)
 class Drills:
-    """Handler of /zonegw/v1/drills. Nothing is queued, and the zone stores nothing."""
+    """Handler of /zonegw/v1/drills, which sends a restore drill's result straight to the registry. The zone neither
+    queues nor stores it.
+    """
 
     registry: Registry
     policy: Policy

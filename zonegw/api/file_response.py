@@ -1,4 +1,6 @@
-"""Responses with image data: whole or one range, with sendfile if the connection has no TLS."""
+"""HTTP responses that send a file or stream, whole or as one byte range. Files use sendfile if the connection has no
+TLS.
+"""
 
 import asyncio
 import os
@@ -31,14 +33,17 @@ RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
 SENDFILE_BYTES = 4 << 20
 # Without sendfile, each of hundreds of downloads holds a piece or two of this size in memory.
 PIECE_BYTES = 256 << 10
-# Of all downloads together in one iteration of the event loop, which also runs Raft. One takes up to a millisecond.
+# How many pieces all downloads together may send per iteration of the event loop, which also runs Raft. A piece takes
+# up to a millisecond.
 _PIECES_AT_ONCE = 4
 _TURNS: WeakKeyDictionary[asyncio.AbstractEventLoop, Turns] = WeakKeyDictionary()
 
 
 def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
-    """(start, end) of the Range header, end exclusive; None for the whole. Old clients of Glance send Content-Range
-    instead. Raises RangeUnsatisfiable, BadRequest."""
+    """Return the requested byte range as (start, exclusive end), or None if the client wants all data.
+
+    Old Glance clients send Content-Range instead of Range. Raises RangeUnsatisfiable, BadRequest.
+    """
     old = request.headers.get("Content-Range", "").partition("/")[0].replace(" ", "=", 1)
     unit, _, text = request.headers.get("Range", old).partition("=")
     if unit.strip().lower() != "bytes":  # RFC 9110 14.2: ignore units that are not known
@@ -58,7 +63,9 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
 
 
 def begin(request: web.Request, size: int, headers: dict[str, str]) -> tuple[web.StreamResponse, int, int]:
-    """The response's headers for data of `size` bytes, and start and end of its body."""
+    """Create the response, still unsent, for a download of data of `size` bytes. Return it with the start and end of
+    the byte range to send.
+    """
     part = requested_range(request, size)
     start, end = part or (0, size)
     response = web.StreamResponse(status=206 if part else 200, headers=headers)
@@ -95,8 +102,11 @@ async def send_file(request: web.Request, source: File, headers: dict[str, str],
 async def send_stream(
     request: web.Request, size: int, headers: dict[str, str], read: Reader, limits: Limits
 ) -> web.StreamResponse:
-    """Respond with a stream. The headers are sent after the first piece arrived, so that a source without data still
-    leads to an error response."""
+    """Respond with the data that `read` yields, or with the requested range of them.
+
+    The headers are sent only after the first piece has arrived, so that a source without the data still causes an error
+    response.
+    """
     response, start, end = begin(request, size, headers)
     return await send_pieces(request, response, _resumed(read, start, end, limits), limits)
 
@@ -104,7 +114,10 @@ async def send_stream(
 async def send_pieces(
     request: web.Request, response: web.StreamResponse, pieces: AsyncGenerator[bytes], limits: Limits
 ) -> web.StreamResponse:
-    """The same for a body of any length."""
+    """Send `response` with `pieces` as its body, whose length need not be known.
+
+    The headers are sent only after the first piece has arrived. A later failure aborts the connection.
+    """
     async with aclosing(pieces):
         piece = await anext(pieces, None)
         await response.prepare(request)
@@ -118,7 +131,10 @@ async def send_pieces(
 
 
 async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
-    """The pieces. Another gateway that sends them may stand still or restart: it gets `file_call_max_s`, as a disk."""
+    """Yield the data from `start` to `end`, resuming the read if the gateway that supplies them stalls or restarts.
+
+    Like a disk, that gateway gets `limits.file_call_max_s` to recover. After that, GatewaysAway is raised.
+    """
     clock = asyncio.get_running_loop().time
     deadline = None
     backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s, jitter=True)
@@ -152,7 +168,9 @@ async def _write(request: web.Request, response: web.StreamResponse, piece: byte
 
 @contextmanager
 def _cut_off(request: web.Request) -> Iterator[None]:
-    """After the headers are sent, only a connection that ends early can report a failure."""
+    """Abort the connection if the block raises. Once the headers are sent, that is the only way to report a failure to
+    the client.
+    """
     try:
         yield
     except Exception as error:
@@ -177,7 +195,9 @@ async def _copy(
 
 
 async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, end: int, limits: Limits) -> None:
-    """Let the kernel copy the data. While a slow client's socket is full, the loop waits and no thread is in use."""
+    """Send a byte range of the file with sendfile. While a slow client's socket is full, the wait is in the event loop
+    and occupies no thread.
+    """
     await _flushed(transport, limits)
     socket = os.dup(transport.get_extra_info("socket").fileno())
     try:
@@ -194,14 +214,18 @@ async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, en
                 raise OSError("the file is shorter than it was")
             start += sent
     finally:
-        if file.is_in_use:  # the stuck call keeps the socket open, so closing the transport would not tell the client
+        # The stuck call keeps the socket open, so the client would not notice that the transport is closed.
+        if file.is_in_use:
             with suppress(OSError), Socket(fileno=os.dup(socket)) as connection:
                 connection.shutdown(SHUT_RDWR)
         file.after_use(partial(os.close, socket))
 
 
 def _send_piece(socket: int, start: int, size: int, handle: int) -> int:
-    """One call of sendfile. The disk reads ahead meanwhile; otherwise disk and network would wait for each other."""
+    """Call sendfile once, and return the number of bytes sent.
+
+    The kernel is advised to read the next piece ahead; otherwise disk and network would wait for each other.
+    """
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(handle, start + size, SENDFILE_BYTES, os.POSIX_FADV_WILLNEED)
     return os.sendfile(socket, handle, start, size)

@@ -1,4 +1,6 @@
-"""The routes by which `zonegw server backup` records its findings, and reads those of earlier runs."""
+"""The routes by which `zonegw server backup` records what it found out about each server ("findings"), and reads the
+findings of earlier runs.
+"""
 
 from dataclasses import dataclass
 from typing import Annotated
@@ -22,7 +24,9 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class FindingsApi:
-    """Handlers of /zonegw/v1/findings. They need no registry."""
+    """Handlers of /zonegw/v1/findings, which record and list the per-server results of backup runs. They work while the
+    registry is unreachable.
+    """
 
     findings: Findings
     store: Store

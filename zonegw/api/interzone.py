@@ -45,7 +45,7 @@ from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, 
 from zonegw.fair_queue import FairQueue
 from zonegw.stores.interface import is_key
 
-# Each stream holds so much, before and after compression.
+# The bytes that each stream holds in memory, once before and once after compression.
 _PIECE_BYTES = 512 << 10
 CALLER = web.RequestKey("caller", str)
 
@@ -53,7 +53,9 @@ CALLER = web.RequestKey("caller", str)
 def build_interzone_app(
     routes: list[web.RouteDef], answers: Answers, zone: str, zone_rows: Callable[[], Txn]
 ) -> web.Application:
-    """The listener's application, with the routes of `InterzoneHandlers`."""
+    """Build the application that serves `routes` to other zones. It admits only gateway certificates, and refuses
+    requests from or to a retired zone.
+    """
 
     @web.middleware
     async def in_turn(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -74,7 +76,9 @@ def build_interzone_app(
 
 
 def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application:
-    """For requests that another gateway of the group has admitted."""
+    """Build the application that serves other zones' requests which another gateway of the group has authenticated and
+    forwarded.
+    """
     app = web.Application(middlewares=[_refusing])
     app.add_routes(routes)
     return app
@@ -82,7 +86,7 @@ def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application
 
 @web.middleware
 async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Check the certificate, and put the client's zone into the request."""
+    """Refuse clients without a gateway certificate, and store the client's zone in the request."""
     certificate = request.transport.get_extra_info("peercert") if request.transport else None
     subject = tls.subject(certificate)
     named = f"{subject.get('organizationalUnitName')} {subject.get('commonName')}"
@@ -95,7 +99,7 @@ async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamRe
 
 @web.middleware
 async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Errors are text for the other gateway's log."""
+    """Convert a GatewayError into a plain-text response, which the calling gateway can log."""
     try:
         return await handler(request)
     except GatewayError as error:
@@ -105,7 +109,7 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
 
 
 class InterzoneHandlers:
-    """What other zones can ask for."""
+    """Handlers by which other zones' gateways read this zone's image data, and start or withdraw remote uploads."""
 
     def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
         link = blobs.machine.link
@@ -146,7 +150,10 @@ class InterzoneHandlers:
         return found
 
     async def read(self, request: web.Request) -> web.StreamResponse:
-        """The data or one range, as frames unless the gateway that asks has an earlier release."""
+        """Respond with a key's data, or with one byte range of them.
+
+        They are sent in the compressed format of `frames` if the caller accepts it; gateways of earlier releases don't.
+        """
         data = await self._data(request)
         with self._stream(request):
             if request.headers.get("Accept") == frames.CONTENT_TYPE and data.size:
@@ -158,7 +165,7 @@ class InterzoneHandlers:
             return response
 
     async def read_ranges(self, request: web.Request) -> web.StreamResponse:
-        """The ranges that the body lists, one after the other, as frames."""
+        """Respond with the byte ranges that the request's body lists, concatenated and in the format of `frames`."""
         data = await self._data(request)
         with self._stream(request):
             try:
@@ -173,7 +180,9 @@ class InterzoneHandlers:
             return response
 
     async def read_chunks(self, request: web.Request) -> web.StreamResponse:
-        """One list of chunks, as frames."""
+        """Respond with the part of the data's chunk list that begins at byte offset `start`, in the format of
+        `frames`.
+        """
         data = await self._data(request)
         start = int(request.match_info["start"])
         ranges.check([(start, data.size)], data.size)
@@ -208,7 +217,9 @@ class InterzoneHandlers:
         return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
 
     async def order(self, request: web.Request) -> web.StreamResponse:
-        """As `put`, but this zone fetches the data (`orders`)."""
+        """Accept a remote upload for which this zone fetches the data itself, instead of receiving them in the body as
+        `put` does. See `zonegw.copies.orders`.
+        """
         uuid = request.headers.get(IMAGE_HEADER, "")
         store = request.headers.get(STORE_HEADER)
         async with self._puts.place(request[CALLER]):
@@ -228,7 +239,10 @@ class InterzoneHandlers:
             yield
 
     async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
-        """The body. Its sender may itself wait for a slow client, so the deadline is longer than a client's."""
+        """Yield the body of a remote upload in pieces, within the bandwidth limit.
+
+        The sending gateway may itself be waiting for a slow client, so its idle timeout is longer than a client's.
+        """
         idle_s = self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s
         pieces = frames.unpacked if request.content_type == frames.CONTENT_TYPE else incoming
         try:

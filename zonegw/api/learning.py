@@ -1,4 +1,8 @@
-"""In a zone that learns its projects, a request waits until the catalogue has the images that its answer depends on."""
+"""Delays requests until the catalogue has the images that their responses depend on.
+
+This applies to zones that learn their projects: such a zone fetches a project's images from the registry only when they
+are first needed.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -16,7 +20,7 @@ from zonegw.images.images import Images
 from zonegw.images.query import ListQuery, parse_query
 from zonegw.images.reads import is_uuid
 
-# "partial": an administrator's list has only the images that this zone holds.
+# This header is "partial" if an administrator's list contains only the images that this zone holds.
 CATALOGUE_HEADER = "X-Zonegw-Catalogue"
 _IS_PARTIAL = web.RequestKey("is_partial", bool)
 _NUMBER_DIGITS_MAX = 15
@@ -25,6 +29,10 @@ Wait = Callable[[web.Request], Awaitable[None]]
 
 
 class Projects(Protocol):
+    """Fetches projects' images into a partial catalogue. `note` only starts the fetch; the other methods wait for
+    it.
+    """
+
     async def note(self, project: str) -> None: ...
 
     async def require(self, projects: list[str]) -> None: ...
@@ -35,7 +43,9 @@ class Projects(Protocol):
 
 
 class Waiting:
-    """Puts the waits before the handlers of the Images API."""
+    """Wraps the Images API's handlers, so that a request first waits until a partial catalogue has the images that it
+    needs.
+    """
 
     def __init__(self, images: Images, projects: Projects) -> None:
         self._images = images
@@ -54,7 +64,8 @@ class Waiting:
             if learnt.is_partial(read) and not request.get(IS_STALE):
                 if catalogue.position(read) is not None:
                     await wait(request)
-                elif wait in (self._list_v1, self._list_v2):  # the first images may arrive before the handler looks
+                # Check now, because the first images may arrive before the handler checks.
+                elif wait in (self._list_v1, self._list_v2):
                     self._images.require_catalogue(read)
             response = await handler(request)
             if _IS_PARTIAL in request:
@@ -76,7 +87,10 @@ class Waiting:
         await self._projects.require([identity(request).project])
 
     async def _create(self, request: web.Request) -> None:
-        """It waits so that quotas count all images. A backup must not fail for that."""
+        """Before an image is created, wait for the project's images, so that quotas count them all.
+
+        If they are unavailable, the request proceeds: a backup must not fail for that reason.
+        """
         with suppress(Unavailable):
             await self._own(request)
 

@@ -1,7 +1,8 @@
-"""Images API v2: metadata definitions. A namespace has objects, properties and tags, and is for some resource types.
+"""Images API v2: metadata definitions. A namespace has objects, properties and tags, and is associated with resource
+types.
 
-Properties have another prefix on each resource type: `cpu_policy` is `hw_cpu_policy` on images and `hw:cpu_policy` on
-flavors. Clients that name a resource type get the names as they are there.
+Properties have a different prefix on each resource type: `cpu_policy` is `hw_cpu_policy` on images and `hw:cpu_policy`
+on flavors. Clients that name a resource type get the names with its prefix.
 """
 
 from dataclasses import dataclass
@@ -27,7 +28,9 @@ KNOWN_RESOURCE_TYPES = (
     "OS::Nova::Flavor",
     "OS::Nova::Server",
 )
-"""They are listed even if no namespace is for them: clients choose from the list."""
+"""The resource types that are listed even if no namespace is associated with them, because clients choose from that
+list.
+"""
 SORT_KEYS = (
     "created_at",
     "updated_at",
@@ -51,7 +54,7 @@ _READ_ONLY = ("self", "schema", "created_at", "updated_at")
 
 @dataclass(slots=True)
 class MetadefsV2:
-    """Handlers."""
+    """Handlers of /v2/metadefs, Glance's catalogue of metadata definitions."""
 
     metadefs: Metadefs
     limits: Limits
@@ -113,7 +116,9 @@ class MetadefsV2:
         )
 
     async def update(self, request: web.Request) -> web.Response:
-        """Replace what describes the namespace. What is in it stays."""
+        """Replace a namespace's own attributes. Its objects, properties, tags and resource type associations are
+        kept.
+        """
         body = await self._body(request, "namespace")
         name = request.match_info["namespace"]
         if body.pop("namespace") != name:
@@ -190,7 +195,9 @@ class MetadefsV2:
         return json_response(_item(metadef, part, found))
 
     async def add(self, request: web.Request) -> web.Response:
-        """Add an object or a property, or replace all tags; with `X-Openstack-Append: true`, add some."""
+        """Add an object or a property to a namespace, or replace all of its tags. With `X-Openstack-Append: true`, the
+        tags are appended instead.
+        """
         part = request.match_info["part"]
         if part != "tags":
             return await self._add(request, part, await self._body(request, "name"))
@@ -239,7 +246,7 @@ class MetadefsV2:
         await self._change(request, action, lambda found: metadefs.remove(found, part))
         return web.Response(status=204)
 
-    # What the handlers share.
+    # Shared by the handlers.
 
     def _found(self, request: web.Request, *actions: str) -> Metadef:
         return self.metadefs.show(identity(request), request.match_info["namespace"], *actions)
@@ -248,8 +255,11 @@ class MetadefsV2:
         return await self.metadefs.change(identity(request), request.match_info["namespace"], action, edit)
 
     async def _body(self, request: web.Request, name: str | None = None) -> Document:
-        """The body without empty and read-only fields. `name` is the field that names the object. The registry checks
-        the others."""
+        """Return the request's JSON body without null and read-only fields. Raises BadRequest.
+
+        `name` is the field that must hold a non-empty name. Property schemas are validated here too; the registry
+        validates the other fields.
+        """
         body = await json_body(request, self.limits)
         if not isinstance(body, dict):
             raise BadRequest("the body must be a JSON object")
@@ -278,7 +288,7 @@ def _is_name(value: Any) -> bool:
 
 
 def _sort_value(metadef: Metadef, key: str) -> Any:
-    if key == "id":  # Glance numbers namespaces as they are created, and shows the number to nobody
+    if key == "id":  # Glance's hidden `id` numbers namespaces in order of creation
         return metadef["created_at"]
     return {"visibility": "private", "protected": False, **metadef["definition"], **metadef}.get(key, "")
 
@@ -296,11 +306,11 @@ def _associations(metadef: Metadef) -> list[Document]:
 
 
 def _prefix(metadef: Metadef, resource_type: str | None) -> str:
-    """What names of properties begin with on a resource type."""
+    """Return the prefix of the namespace's property names on `resource_type`, or "" if there is none."""
     return next((one.get("prefix", "") for one in _associations(metadef) if one["name"] == resource_type), "")
 
 
-# The JSON form. Times are those of the namespace, which changes as a whole.
+# Rendering as JSON. Items carry the timestamps of their namespace, which changes as a whole.
 
 
 def _dated(metadef: Metadef, shown: Document) -> Document:
@@ -321,7 +331,9 @@ def _item(metadef: Metadef, part: str, one: Document, prefix: str = "") -> Docum
 
 
 def _shown(metadef: Metadef, parts: tuple[str, ...], prefix: str = "") -> Document:
-    """The namespace with these parts, unless they are empty."""
+    """Return the API's representation of a namespace, including those of its `parts` (such as objects or tags) that are
+    not empty.
+    """
     definition = metadef["definition"]
     shown = {"namespace": metadef["namespace"], "visibility": "private", "protected": False}
     shown |= {name: value for name, value in definition.items() if name not in _PARTS}

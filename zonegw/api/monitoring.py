@@ -13,13 +13,14 @@ from zonegw.api.context import Links, forwarded_for
 from zonegw.api.discovery import PROBES
 from zonegw.metrics import GatewayMetrics, PeerMetrics
 
-# They name addresses, other zones and the load of all projects: for administrators, and for the gateway's own machine.
+# These routes reveal addresses, other zones and the load of all projects. So only administrators and clients on the
+# gateway's own machine may use them.
 OPERATORS_ROUTES = frozenset({"/metrics", "/zonegw/v1/status"})
 _OF_PROXIES = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Real-IP", "Forwarded", "Via")
 
 
 class Monitored(Protocol):
-    """What a gateway reports about itself."""
+    """The source of a gateway's health checks, status document and gauges."""
 
     async def check_health(self) -> None: ...
 
@@ -31,11 +32,14 @@ class Monitored(Protocol):
 
 
 def is_from_this_machine(request: web.Request, links: Links) -> bool:
-    """Whether the client runs where the gateway does. A proxy is not the client: a trusted one names it."""
+    """Return whether the client runs on the gateway's machine. A proxied request counts only if a trusted proxy reports
+    a local client address.
+    """
     client = links.client(request)
     if client is None and any(name in request.headers for name in _OF_PROXIES):
         return False
-    if forwarded_for(request) not in ("", client):  # a proxy that sets one header passes on the client's other one
+    # A proxy that sets only one of X-Forwarded-For and Forwarded passes the other on as the client sent it.
+    if forwarded_for(request) not in ("", client):
         return False
     own = request.transport.get_extra_info("sockname") if request.transport else None
     try:
@@ -50,7 +54,9 @@ def metrics_response(metrics: PeerMetrics, gauges: Mapping[str, Any]) -> web.Res
 
 
 class Monitoring:
-    """Handlers, for the listener of the Images API and for that of `monitoring.listen`."""
+    """Handlers for health checks, metrics and status. Both the Images API's listener and `monitoring.listen` serve
+    them.
+    """
 
     def __init__(self, status: Monitored, metrics: GatewayMetrics) -> None:
         self._status = status
@@ -64,7 +70,7 @@ class Monitoring:
         ]
 
     def healthcheck_routes(self) -> list[web.RouteDef]:
-        """Glance's health check, which only the Images API has."""
+        """Return the routes of Glance's /healthcheck, which only the Images API's listener serves."""
         return [web.route(method, "/healthcheck", self.healthcheck) for method in PROBES]
 
     async def healthcheck(self, request: web.Request) -> web.Response:

@@ -1,4 +1,4 @@
-"""Errors as answers of the Images API."""
+"""Conversion of exceptions into error responses of the Images API."""
 
 import html
 import logging
@@ -15,7 +15,9 @@ logger = logging.getLogger("zonegw.api.app")  # the name by which operators filt
 
 
 def answer_to(request: web.Request, error: Exception) -> web.Response:
-    """The answer to a request whose admission or handler has raised the error."""
+    """Return the HTTP response for an error that a request's admission or handler has raised. An unexpected error is
+    logged and becomes a 500.
+    """
     if isinstance(error, web.HTTPException):
         return _from_aiohttp(request, error)
     if isinstance(error, TimeoutError):
@@ -46,7 +48,9 @@ def _refusal(request: web.Request, error: GatewayError) -> web.Response:
 
 
 def _from_aiohttp(request: web.Request, error: web.HTTPException) -> web.Response:
-    """aiohttp's own refusals: unknown path, wrong method, body too large."""
+    """Convert one of aiohttp's own errors, such as an unknown path, a wrong method or an oversized body, into a
+    response in Glance's format.
+    """
     if error.status == 413:
         return _refusal(request, BodyTooLarge("the body is larger than this operation accepts"))
     headers = {name: error.headers[name] for name in ("Allow", "Location") if name in error.headers}
@@ -57,7 +61,9 @@ def _from_aiohttp(request: web.Request, error: web.HTTPException) -> web.Respons
 
 
 def message_in(body: bytes) -> str:
-    """The message of an error that `_text_response` has made; any other body as it is."""
+    """Extract the message from the HTML or JSON body of a gateway's error response. Any other body is returned whole,
+    as text.
+    """
     text = body.decode(errors="replace")
     if found := re.search(r"</h1>\n  (.*)<br /><br />", text, re.DOTALL):
         return html.unescape(found[1])
@@ -69,7 +75,9 @@ def message_in(body: bytes) -> str:
 def _text_response(
     request: web.Request, status: int, message: str, headers: dict[str, str] | None = None, code: str = "error"
 ) -> web.Response:
-    """An error in the form that Glance gives it, which OpenStack clients parse."""
+    """Return an error response in Glance's format, which OpenStack clients parse: JSON if the client accepts it,
+    otherwise HTML.
+    """
     reason = web.Response(status=status).reason or ""
     if "application/json" in request.headers.get("Accept", ""):
         body = orjson.dumps({"code": f"{status} {reason}", "title": reason, "message": message, "error": code})

@@ -14,7 +14,7 @@ from zonegw.errors import BadRequest
 
 # A run renews its lease six times in this period.
 LEASE_S = 30
-# Further runs wait.
+# The most leases at a time. Further runs have to wait.
 _LEASES_MAX = 256
 _PATH = "/zonegw/v1/restore-leases/{run}"
 
@@ -25,7 +25,9 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class RestoreLeases:
-    """Handlers. A lease without projects covers all."""
+    """Handlers that grant and release the leases by which a restore run locks projects. A lease that names no project
+    covers all projects.
+    """
 
     policy: Policy
     limits: Limits

@@ -1,4 +1,6 @@
-"""The Images API of a retired zone: only what operators need to find out why still answers."""
+"""The paths that a retired zone's gateway still serves, so that operators can find out why it refuses other
+requests.
+"""
 
 from raftreg.console import page
 from raftreg.listeners.monitoring import PROBE_PATHS
@@ -8,5 +10,5 @@ _STILL_SERVED = frozenset({*PROBE_PATHS, "/metrics", "/zonegw/v1/status", "/zone
 
 
 def is_still_served(path: str) -> bool:
-    """All other paths get 503, also the health check."""
+    """Return whether a retired zone still serves `path`. All other paths get 503, including /healthcheck."""
     return path in _STILL_SERVED or path.startswith(page.ROUTES)

@@ -67,7 +67,7 @@ IMAGE_PROPERTIES: dict[str, dict[str, Any]] = {
     "os_glance_failed_import": read_only("string", "Stores for which the last import failed"),
     "os_glance_parked": read_only("boolean", "True if the registry refused the image: only this zone has it"),
 }
-# Properties that OpenStack's services give a meaning. They are custom properties, which the schema describes.
+# Custom properties that have a meaning for OpenStack's services, and that the schema therefore describes.
 USUAL_PROPERTIES: dict[str, dict[str, Any]] = {
     name: {**kind, "is_base": False, "description": description}
     for name, kind, description in (
@@ -80,7 +80,7 @@ USUAL_PROPERTIES: dict[str, dict[str, Any]] = {
         ("ramdisk_id", {"type": ["null", "string"], "pattern": _UUID}, "Image with the ramdisk of an AMI"),
     )
 }
-# Glance keeps the state of imports as properties, and its images come with them.
+# Glance stores the import state as properties, so images migrated from it can have properties with these names.
 _ATTRIBUTES = IMAGE_PROPERTIES.keys() - IMPORT_STATE
 # Names that clients can't set, in addition to all with the reserved prefix.
 READ_ONLY = frozenset(n for n, p in IMAGE_PROPERTIES.items() if p.get("readOnly")) | {
@@ -102,6 +102,7 @@ MEMBER_PROPERTIES: dict[str, dict[str, Any]] = {
 
 
 def many(name: str, one: dict[str, Any]) -> dict[str, Any]:
+    """Return the schema of a paginated list called `name`, whose items have the schema `one`."""
     return {
         "name": name,
         "properties": {
@@ -161,7 +162,10 @@ SCHEMAS: dict[str, dict[str, Any]] = {
 
 
 def schemas_for(disk_formats: tuple[str, ...], container_formats: tuple[str, ...]) -> dict[str, dict[str, Any]]:
-    """The schemas with the zone's own formats. The usual ones stay: clients check other zones' images against them."""
+    """Return the API's schemas, extended by the disk and container formats that this zone configures.
+
+    The standard formats stay in them, because clients validate other zones' images against these schemas too.
+    """
     properties = IMAGE_PROPERTIES | USUAL_PROPERTIES
     for name, formats in (("disk_format", disk_formats), ("container_format", container_formats)):
         properties[name] = properties[name] | {"enum": [*dict.fromkeys([*properties[name]["enum"], *formats])]}
@@ -199,8 +203,12 @@ _as_stored = itemgetter(*_AS_STORED)
 
 
 def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
-    """The image as the API shows it. Custom properties are top-level fields; one with the name of an attribute is left
-    out. With `plain_in`, a zone, so are attributes that Glance lacks, unless they say something unusual there."""
+    """Return an image's JSON representation in the Images API v2.
+
+    Custom properties become top-level fields, unless they have the name of an attribute. If `plain_in` names a zone,
+    the attributes that Glance lacks are omitted, except where their value is unusual for that zone, such as a different
+    home zone.
+    """
     uuid = image.get("spelling") or image["uuid"]
     path = f"/v2/images/{uuid}"
     shown: dict[str, Any] = {name: value for name, value in image["properties"].items() if name not in _ATTRIBUTES}

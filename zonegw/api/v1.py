@@ -42,7 +42,7 @@ from zonegw.metrics import GatewayMetrics
 from zonegw.records import Image
 
 VERSIONS = ("v1.1", "v1.0")
-# Not the list `/v1/images/detail`, for which other methods than GET must be 405.
+# The pattern excludes the list `/v1/images/detail`, where methods other than GET must get 405.
 _IMAGE = "/v1/images/{id:(?!detail$)[^/]+}"
 _MEMBER = _IMAGE + "/members/{member:[^/]+}"
 
@@ -125,7 +125,7 @@ class ImagesV1:
             size = _announced_size(request, meta)
             new = NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
-            image = await self._uploaded(request, upload, body, lambda: None)  # a repetition makes another image
+            image = await self._uploaded(request, upload, body, lambda: None)  # a retry creates another image
         return self._answer(image, status=201)
 
     @in_steps(Body.DATA_OR_NONE)
@@ -182,7 +182,9 @@ class ImagesV1:
         return json_response({"image": shown}, status=status, headers=_place(image))
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:
-        """The image data of the request, or None."""
+        """Return the request's image data as a stream, or None if the body is empty. Raises BadRequest for a wrong
+        Content-Type.
+        """
         if not await has_data(request, self.limits):
             return None
         if content_type(request) != OCTETS:
@@ -237,7 +239,9 @@ def _announced_size(request: web.Request, meta: Meta) -> int | None:
 
 
 def _memberships(body: Any) -> dict[str, bool]:
-    """{project: can share} of a body that replaces all members."""
+    """Parse the body of a request that replaces all members of an image into {project: can_share}. Raises
+    BadRequest.
+    """
     rows = _object(body).get("memberships")
     if not isinstance(rows, list) or not all(isinstance(_object(row).get("member_id"), str) for row in rows):
         raise BadRequest('the body must be {"memberships": [{"member_id": PROJECT, "can_share": false}, ...]}')

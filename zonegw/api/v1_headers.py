@@ -1,4 +1,4 @@
-"""Images API v1: an image as `x-image-meta-*` headers, in requests and answers, and as a JSON document.
+"""Images API v1: conversion of images to and from `x-image-meta-*` headers, and to JSON documents.
 
 Names of headers are case-insensitive, and clients may send `-` for `_`. Properties are therefore matched by a *plain*
 name, in lower case and with `_`. Characters that a header can't have are percent-encoded in names and values, as
@@ -34,7 +34,10 @@ _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9!#$&'*+.^_`|~-]")
 
 @dataclass(slots=True)
 class Meta:
-    """Metadata in the headers of a request: attributes by the names of the use cases, properties by plain name."""
+    """The image metadata in the headers of a v1 request.
+
+    Attributes have the names that `Images` uses. Property names are normalized by `plain`.
+    """
 
     attributes: dict[str, Any] = field(default_factory=dict)
     properties: dict[str, str] = field(default_factory=dict)
@@ -43,11 +46,12 @@ class Meta:
     size: int | None = None
     checksum: str | None = None
     store: str | None = None
-    # The header that names another source for the data than the body.
+    # The name of the header, if any, that requests the data from a source other than the body.
     source: str | None = None
 
 
 def plain(name: str) -> str:
+    """Normalize a name from a header: use lower case, and `_` for `-`."""
     return name.translate(_PLAIN)
 
 
@@ -64,7 +68,9 @@ def _quoted(match: re.Match[str]) -> str:
 
 
 def decode(text: str) -> str:
-    """Decode a name or value. Raises BadRequest if it is not UTF-8; what is not UTF-8 after decoding stays encoded."""
+    """Percent-decode a header's name or value. Raises BadRequest if `text` is not UTF-8, and returns it unchanged if
+    the decoded bytes would not be.
+    """
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -75,7 +81,7 @@ def decode(text: str) -> str:
         return text
 
 
-# From headers.
+# Parsing request headers.
 
 
 def from_headers(headers: Iterable[tuple[str, str]]) -> Meta:
@@ -166,11 +172,13 @@ _ATTRIBUTES = {
 }
 
 
-# To use cases.
+# Converting metadata into arguments of use cases.
 
 
 def new_image(meta: Meta) -> tuple[dict[str, Any], dict[str, str]]:
-    """(attributes, properties) for a create. Raises Forbidden if the client chooses a number."""
+    """Return the attributes and properties with which to create an image. Raises Forbidden if the client tries to
+    choose the image number.
+    """
     if meta.number is not None:
         raise Forbidden("x-image-meta-id can't be chosen: leave it out")
     visibility = "public" if meta.is_public else "shared"
@@ -179,7 +187,9 @@ def new_image(meta: Meta) -> tuple[dict[str, Any], dict[str, str]]:
 
 
 def changes(meta: Meta, image: Image, *, purge: bool) -> Changes:
-    """The changes that an update with these headers makes. `purge` removes the properties that they don't have."""
+    """Return the changes that an update with the metadata `meta` makes to `image`. With `purge`, properties that `meta`
+    lacks are removed.
+    """
     if meta.number not in (None, image["number"]):
         raise Forbidden(f"x-image-meta-id can't be changed: it is {image['number']}")
     wanted = meta.attributes | _visibility(meta, image)
@@ -196,14 +206,19 @@ def changes(meta: Meta, image: Image, *, purge: bool) -> Changes:
 
 
 def _visibility(meta: Meta, image: Image) -> dict[str, str]:
-    """The visibility for `is_public`, if that changes. An image that is no longer public becomes `shared`."""
+    """Return the change of visibility that `is_public` requests, or {} for no change. An image that stops being public
+    becomes `shared`.
+    """
     if meta.is_public is None or meta.is_public == (image["visibility"] == "public"):
         return {}
     return {"visibility": "public" if meta.is_public else "shared"}
 
 
 def _amazon_formats(attributes: Mapping[str, Any]) -> dict[str, str]:
-    """Both formats of an Amazon image. They must be equal, so that one can be left out."""
+    """Return `disk_format` and `container_format` for an Amazon image (ami, ari, aki), or {} for other images.
+
+    The two must be equal, so a client may omit either. Raises BadRequest if they differ.
+    """
     given = {attributes["disk_format"], attributes["container_format"]} - {None}
     if not given & AMAZON_FORMATS:
         return {}
@@ -212,18 +227,21 @@ def _amazon_formats(attributes: Mapping[str, Any]) -> dict[str, str]:
     return dict.fromkeys(("disk_format", "container_format"), given.pop())
 
 
-# From use cases.
+# Rendering images.
 
 
 def named(properties: Mapping[str, str]) -> dict[str, str]:
-    """The properties that v1 shows in headers, changes and purges, by plain name: one for each plain name, and none
-    with the reserved prefix."""
+    """Map normalized names (see `plain`) to stored names, for the properties that v1 headers can show, change and
+    purge.
+
+    Properties with the reserved prefix are omitted. If several names normalize alike, the first in sort order wins.
+    """
     ordered = sorted(name for name in properties if not plain(name).startswith(RESERVED_PREFIX))
     return {plain(name): name for name in reversed(ordered)}
 
 
 def document(image: Image) -> dict[str, Any]:
-    """The image as JSON."""
+    """Return an image's full JSON representation in the Images API v1."""
     shown = {
         name: image[name]
         for name in (
@@ -251,13 +269,13 @@ def document(image: Image) -> dict[str, Any]:
 
 
 def summary(image: Image) -> dict[str, Any]:
-    """The image in a brief list."""
+    """Return the few fields of an image that the brief list `GET /v1/images` shows."""
     shown = document(image)
     return {name: shown[name] for name in ("id", "name", "size", "disk_format", "container_format", "checksum")}
 
 
 def to_headers(image: Image) -> dict[str, str]:
-    """The image as headers."""
+    """Return an image's attributes and properties as `x-image-meta-*` response headers."""
     shown = document(image)
     del shown["properties"]
     headers = {META + name: _header_value(value) for name, value in shown.items()}

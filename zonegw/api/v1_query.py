@@ -1,4 +1,4 @@
-"""Images API v1: the query parameters of a list."""
+"""Images API v1: parsing of the query parameters that filter and sort image lists."""
 
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
@@ -29,7 +29,9 @@ EQUAL = ("status", "container_format", "disk_format")
 
 
 def parse(pairs: Iterable[tuple[str, str]], who: Identity, limits: Limits) -> ListQuery:
-    """Check the parameters; unknown ones are ignored, as in Glance. Raises BadRequest."""
+    """Parse the query parameters of a v1 image list. Unknown parameters are ignored, as in Glance. Raises
+    BadRequest.
+    """
     given = dict(pairs)
     query = parse_query([(name, given[name]) for name in SHARED if name in given], limits)
     query.sort = [("number" if key == "id" else key, descending) for key, descending in query.sort]
@@ -44,7 +46,9 @@ def parse(pairs: Iterable[tuple[str, str]], who: Identity, limits: Limits) -> Li
 
 
 def _choose_public(query: ListQuery, who: Identity, is_public: str) -> None:
-    """Filter by visibility. Only administrators can choose with `is_public`; by default they see what others see."""
+    """Add the visibility filter to `query`. Only administrators can change it with `is_public`; by default they see the
+    same images as ordinary users of their project.
+    """
     if not who.is_admin or is_public in TRUE_WORDS:
         query.as_project = True
         query.predicates.append(lambda image: _is_listed(who, image))
@@ -80,7 +84,7 @@ def _equal(name: str, value: str) -> Callable[[Image], bool]:
 
 
 def _moment(text: str) -> int:
-    """Microseconds since 1970 of an ISO 8601 time, which is UTC if it has no time zone."""
+    """Convert an ISO 8601 time to microseconds since 1970. A time without a time zone is taken as UTC."""
     try:
         moment = datetime.fromisoformat(text)
         return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1_000_000)

@@ -45,7 +45,7 @@ from zonegw.images.query import parse_query
 from zonegw.key_manager.encryption_keys import EncryptionKeys
 from zonegw.records import Image
 
-# With the value "all", images are shown with the attributes that only this API has.
+# If this request header is "all", images include the attributes that Glance lacks.
 ATTRIBUTES_HEADER = "X-Zonegw-Attributes"
 # The attributes that list stores.
 _OF_STORES = ("stores", *IMPORT_STATE)
@@ -60,7 +60,7 @@ class ImagesV2:
     limits: Limits
     links: Links
     downloads: Downloads
-    # Headers that list import methods and stores, for the answer to a create.
+    # Returns the headers that list import methods and stores, for the response to a create.
     import_headers: Callable[[], dict[str, str]]
     show_locations: bool
     pages: CachedPages
@@ -96,7 +96,10 @@ class ImagesV2:
         return pieces, self._may_cache(who, found.images)
 
     def _may_cache(self, who: Identity, images: Sequence[Image]) -> bool:
-        """The URL of a location comes from its data store, not from the database."""
+        """Return whether a response with these images may be cached.
+
+        It may not if it could show locations, because their URLs come from the data stores and not from the database.
+        """
         return not ((self.show_locations or who.is_service) and any(image["locations"] for image in images))
 
     async def create(self, request: web.Request) -> web.Response:
@@ -129,8 +132,12 @@ class ImagesV2:
         return encoded_response(self._encoder(request)(image))
 
     def _encoder(self, request: web.Request, with_aliases: bool = False) -> Callable[[Image], bytes]:
-        """Makes JSON of images; for clients that may know them, with the locations of their data. Nova is
-        such a client, and waits for a copy by showing the image `with_aliases`."""
+        """Return a function that encodes an image as JSON for this request, with its data locations if the client may
+        see them.
+
+        For such clients, `with_aliases` adds the stores' aliases to the lists of stores. Nova needs them when it polls
+        an image to wait for a copy.
+        """
         who = identity(request)
         may_know = self.show_locations or who.is_service
         plain_in = None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone
@@ -150,8 +157,11 @@ class ImagesV2:
         return encode
 
     def _shown_locations(self, who: Identity, image: Image) -> Sequence[dict[str, Any]]:
-        """Nova asks with the user's token, also for the images of other projects. Without a service token, it gets
-        their locations in Ceph if the user may see those of their own images."""
+        """Return the data locations of `image` that the client may see.
+
+        Nova sends the user's token, even for other projects' images. Without a service token, it gets those images'
+        Ceph locations if the policy lets the user see the locations of their own images.
+        """
         allows = partial(self.images.policy.allows, "get_image_location", who)
         if self.show_locations and allows(image):
             return self.data.by_reference(image)
@@ -159,7 +169,9 @@ class ImagesV2:
         return self.data.cloneable(who, image) if may_clone else ()
 
     async def locations(self, request: web.Request) -> web.Response:
-        """Where the data are, for services that read them directly: Cinder asks for each volume from an image."""
+        """Respond with an image's data locations, for services that read the data directly. Cinder calls this whenever
+        it creates a volume from an image.
+        """
         try:
             image = self.images.find_bootable(identity(request), request.match_info["id"])
         except NotFound:  # it may be a retained copy that the caller can read

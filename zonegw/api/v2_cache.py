@@ -1,4 +1,4 @@
-"""Images API v2: the cache of image data, for administrators. Here it has data of other zones only."""
+"""Images API v2: administration of the data cache. Unlike Glance's cache, it holds only other zones' image data."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,13 +16,13 @@ from zonegw.records import Image
 
 # Header that chooses what is cleared.
 TARGET_HEADER = "x-image-cache-clear-target"
-# The other paths of the cache are no IDs of images.
+# The pattern matches only UUIDs, so that paths such as /v2/cache/clean are not taken for image IDs.
 IMAGE = "/v2/cache/{id:[0-9a-fA-F-]{36}}"
 
 
 @dataclass(slots=True)
 class CacheV2:
-    """Handlers of the cache."""
+    """Handlers of /v2/cache, Glance's API for managing the image cache."""
 
     images: Images
     cache: DataCache
@@ -63,7 +63,7 @@ class CacheV2:
         }
 
     async def queue(self, request: web.Request) -> web.Response:
-        """Fetch the data of an active image in the background."""
+        """Queue an active image, so that its data are fetched into the cache in the background."""
         image = self._image(request, "cache_image")
         if image["status"] != "active":
             raise BadRequest("Only images with status active can be targeted for queueing")
@@ -72,7 +72,7 @@ class CacheV2:
         return web.Response(status=202)
 
     async def delete(self, request: web.Request) -> web.Response:
-        """Remove the image from the cache and from the queue."""
+        """Remove an image from the data cache, and from the queue of images to cache."""
         uuid = self._image(request, "cache_delete")["uuid"]
         self.cached.ask_no_longer(uuid)
         with suppress(NotFound):
@@ -81,7 +81,7 @@ class CacheV2:
         return web.Response(status=204)
 
     async def clear(self, request: web.Request) -> web.Response:
-        """Empty the cache, the queue or both. Pinned images stay."""
+        """Empty the data cache, the queue of images to cache, or both. Pinned images stay cached."""
         self._require(request, "cache_delete")
         target = request.headers.get(TARGET_HEADER, "").lower()
         if target not in ("", "cache", "queue"):
@@ -95,18 +95,18 @@ class CacheV2:
         return web.Response(status=204)
 
     async def clean(self, request: web.Request) -> web.Response:
-        """Forget cached files that are missing or damaged."""
+        """Drop the cache entries whose files are missing or have the wrong size."""
         self._require(request, "cache_clean")
         await self.cache.clean()
         return web.Response()
 
     async def prune(self, request: web.Request) -> web.Response:
-        """Evict until the cache has its size again."""
+        """Evict files until the cache is within its size limit."""
         self._require(request, "cache_prune")
         files, size = self.cache.prune()
         return json_response({"total_files_pruned": files, "total_bytes_pruned": size})
 
     async def nodes(self, request: web.Request) -> web.Response:
-        """As Glance answers without a central database of caches."""
+        """Refuse to list the nodes that cache an image, with 409, as Glance does without centralized caching."""
         self._image(request, "list_cached_nodes")
         raise Conflict("Centralized caching is not enabled: each gateway has a cache of its own")

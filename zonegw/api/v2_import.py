@@ -23,7 +23,7 @@ RBD = "rbd://"
 
 @dataclass(slots=True)
 class ImportV2:
-    """Handlers of import, stores and usage."""
+    """Handlers for staging and importing image data, for Glance stores, and for quota usage."""
 
     images: Images
     data: ImageData
@@ -44,7 +44,7 @@ class ImportV2:
         ]
 
     def headers(self) -> dict[str, str]:
-        """Headers that list stores and import methods, for the answer to a create."""
+        """Return the headers that list the stores and import methods in the response to an image's creation."""
         found = {"OpenStack-image-store-ids": self.stores.header()}
         if self.imports.methods:
             found["OpenStack-image-import-methods"] = ",".join(self.imports.methods)
@@ -70,7 +70,9 @@ class ImportV2:
 
     @in_steps(Body.JSON)
     async def add_location(self, request: web.Request) -> web.Response:
-        """Give the image the data at a URL: in place if Nova has put them into Ceph, else as a copy."""
+        """Attach the data at a URL to an image. A snapshot that Nova has made in Ceph (`rbd://`) is used in place;
+        other data are imported as a copy.
+        """
         wanted = parse_location(await json_body(request, self.limits))
         uuid = request.match_info["id"]
         if wanted.uri and wanted.uri.startswith(RBD):
@@ -117,7 +119,9 @@ class ImportV2:
 
 
 def parse_import(body: Any, store: str | None) -> Wanted:
-    """The body of an import. `store` is the header that chooses a store if the body names none. Raises BadRequest."""
+    """Parse the body of an import request. `store` is the value of the store header, which applies if the body chooses
+    no stores. Raises BadRequest.
+    """
     method = body.get("method") if isinstance(body, dict) else None
     name = method.get("name") if isinstance(method, dict) else None
     if not isinstance(name, str) or not isinstance(method, dict):
@@ -136,7 +140,7 @@ def parse_import(body: Any, store: str | None) -> Wanted:
 
 
 def parse_location(body: Any) -> Wanted:
-    """The body of a new location. Raises BadRequest."""
+    """Parse the body of a request that adds a location to an image. Raises BadRequest."""
     url = body.get("url") if isinstance(body, dict) else None
     if not isinstance(url, str) or not isinstance(body, dict):
         raise BadRequest('the body must be {"url": URL}, and can have "validation_data"')
@@ -150,7 +154,10 @@ def parse_location(body: Any) -> Wanted:
 
 
 def snapshot_in_patch(body: Any) -> Wanted | None:
-    """The location, if this is the PATCH with which older releases of Nova add a snapshot. Raises BadRequest."""
+    """Return the Ceph location that a PATCH body adds, which is how older Nova releases register a snapshot.
+
+    Returns None for any other PATCH. Raises BadRequest.
+    """
     match body:
         case [{"op": "add", "path": "/locations/-" | "/locations/0", "value": {"url": str(url)} as value}]:
             return parse_location(value) if url.startswith(RBD) else None

@@ -1,4 +1,4 @@
-"""Images API v2: the bodies of create and update, translated to attributes, properties and tags."""
+"""Images API v2: parsing of the request bodies that create and update images."""
 
 import re
 from collections.abc import Sequence
@@ -23,11 +23,13 @@ _CHANGED_BY_COPIES = frozenset(
 
 
 def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any], dict[str, str], list[str]]:
-    """(UUID or None, attributes, properties, tags) of the body of a create. Raises BadRequest, BodyTooLarge,
-    Forbidden."""
+    """Parse the body of a request that creates an image into (UUID or None, attributes, properties, tags).
+
+    Raises BadRequest, BodyTooLarge, Forbidden.
+    """
     if not isinstance(body, dict):
         raise BadRequest("the body must be a JSON object with the image's attributes")
-    if len(body) > limits.properties_max + len(DEFAULTS) + len(("id", "tags")):  # before work on each of them
+    if len(body) > limits.properties_max + len(DEFAULTS) + len(("id", "tags")):  # checked before any work per field
         raise BodyTooLarge(f"an image can have at most {limits.properties_max} properties")
     body = dict(body)
     uuid = _uuid(body.pop("id", None))
@@ -44,7 +46,9 @@ def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any],
 
 
 def _whole(value: Any) -> Any:
-    """To a JSON schema, 1.0 is an integer."""
+    """Convert a whole float such as 1.0, which JSON Schema counts as an integer, to an int. Return other values
+    unchanged.
+    """
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
@@ -70,8 +74,11 @@ def _refuse_read_only(name: str) -> None:
 
 
 def _is_missing(name: str, value: Any) -> bool:
-    """Whether a property is null or empty, where the schema allows null. Raises BadRequest if it is not what the schema
-    says: Nova would fail at each start of a server from the image."""
+    """Return whether a property that refers to an image (`kernel_id`, `ramdisk_id`) is null or empty, and so counts as
+    unset. Return False for other properties.
+
+    Raises BadRequest if such a reference is not a UUID: Nova would fail to boot any server from the image.
+    """
     pattern = USUAL_PROPERTIES.get(name, {}).get("pattern")
     if pattern is None or value in (None, ""):
         return pattern is not None
@@ -81,8 +88,10 @@ def _is_missing(name: str, value: Any) -> bool:
 
 
 def parse_patch(content_type: str, body: Any, image: Image, limits: Limits) -> Changes:
-    """The changes that a PATCH makes to `image`. Raises BadRequest, BodyTooLarge, Conflict, Forbidden,
-    UnsupportedMediaType."""
+    """Parse the body of a PATCH, and return the changes that it makes to `image`.
+
+    Raises BadRequest, BodyTooLarge, Conflict, Forbidden, UnsupportedMediaType.
+    """
     if content_type not in (PATCH_V21, PATCH_V20):
         raise UnsupportedMediaType(f"PATCH takes Content-Type {PATCH_V21}, not {content_type or 'none'}")
     if not isinstance(body, list):
@@ -96,7 +105,7 @@ def parse_patch(content_type: str, body: Any, image: Image, limits: Limits) -> C
 
 
 def _operation(content_type: str, operation: Any) -> tuple[str, str, Any]:
-    """(operation, name, value)"""
+    """Parse one JSON Patch operation into (verb, attribute name, value). Raises BadRequest."""
     if not isinstance(operation, dict):
         raise BadRequest("Operations must be JSON objects.")
     if content_type == PATCH_V20:
@@ -113,7 +122,9 @@ def _operation(content_type: str, operation: Any) -> tuple[str, str, Any]:
 
 
 def _pointer(path: Any) -> str:
-    """The attribute that a JSON pointer names. Only below `locations` can it have more than one step."""
+    """Return the name of the attribute that a JSON pointer refers to. Only pointers below `/locations` may have more
+    than one segment.
+    """
     if not isinstance(path, str) or not path.startswith("/"):
         raise BadRequest(f"Pointer {path!r} must start with '/'.")
     name = "locations" if path.startswith("/locations/") else path[1:]
@@ -125,7 +136,7 @@ def _pointer(path: Any) -> str:
 
 
 class _Editor:
-    """Applies operations in order, each to the result of the earlier ones."""
+    """Applies JSON Patch operations in order, and collects their net effect on an image in `set` and `unset`."""
 
     def __init__(self, image: Image) -> None:
         self._present = frozenset(image["properties"])

@@ -16,13 +16,13 @@ _IMAGE = "/v2/images/{id}"
 
 @dataclass(slots=True)
 class SharingV2:
-    """Handlers of members, tags and actions."""
+    """Handlers for an image's members and tags, and for deactivating and reactivating it."""
 
     images: Images
     members: Members
 
     def routes(self) -> list[web.RouteDef]:
-        # aiohttp's default pattern matches no name with braces.
+        # The routes have their own patterns, because aiohttp's default doesn't match names that contain braces.
         return [
             web.get(_IMAGE + "/members", self.list, allow_head=False),
             web.post(_IMAGE + "/members", self.add),
@@ -81,7 +81,7 @@ class SharingV2:
 
 
 def _string(body: Any, name: str) -> str:
-    """The string `name`, which the body must have."""
+    """Return the field `name` of a JSON body. Raises BadRequest unless it is a non-empty string."""
     value = body.get(name) if isinstance(body, dict) else None
     if not isinstance(value, str) or not value:
         raise BadRequest(f'the body must be {{"{name}": STRING}}')
@@ -89,7 +89,7 @@ def _string(body: Any, name: str) -> str:
 
 
 def present(member: SharedMember) -> dict[str, Any]:
-    """The member as the API shows it."""
+    """Return an image member's JSON representation in the Images API v2."""
     return {
         "member_id": member["member_id"],
         "image_id": member["image_id"],

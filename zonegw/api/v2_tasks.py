@@ -30,7 +30,7 @@ DETAILS = ("input", "result", "message")
 
 @dataclass(slots=True)
 class TasksV2:
-    """Handlers of tasks."""
+    """Handlers of Glance's tasks API, which presents import jobs as tasks."""
 
     images: Images
     imports: Imports
@@ -55,7 +55,7 @@ class TasksV2:
         return json_response(body)
 
     async def create(self, request: web.Request) -> web.Response:
-        """Create an image with the data at a URL."""
+        """Create an image, start importing its data from a URL, and respond with the new task."""
         self.images.policy.require("tasks_api_access", identity(request))
         uri, described = parse_task(await json_body(request, self.images.limits))
         uuid, attributes, properties, tags = parse_create(described, self.images.limits)
@@ -110,7 +110,7 @@ class TasksV2:
 
 
 def parse_task(body: Any) -> tuple[str, dict[str, Any]]:
-    """The URL of the data, and the attributes of the new image. Raises BadRequest."""
+    """Parse the body of an import task into the data's URL and the new image's attributes. Raises BadRequest."""
     match body:
         case {"type": "import", "input": {"import_from": str(uri), "image_properties": dict(described), **rest}}:
             found = rest.get("import_from_format")
@@ -123,7 +123,7 @@ def _matches(job: Job, query: Any) -> bool:
 
 
 def _sorted(jobs: list[Job], query: Any) -> list[Job]:
-    """In the order of the query; the default is newest first."""
+    """Return the jobs sorted by the query's `sort_key` and `sort_dir`, by default newest first."""
     key = query.get("sort_key", "created_at")
     direction = query.get("sort_dir", "desc")
     if key not in SORTS or direction not in ("asc", "desc"):

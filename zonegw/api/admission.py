@@ -100,7 +100,8 @@ class ImagesAdmission(Admission):
         end in a slash or name a minor version.
         """
         url = request.rel_url
-        if (given := url.raw_path).startswith("/v2/") and "//" not in given:
+        given = url.raw_path
+        if given.startswith("/v2/") and "//" not in given:
             return None
         path = re.sub("/{2,}", "/", given)
         version, slash, rest = path[1:].partition("/")
@@ -120,7 +121,8 @@ class ImagesAdmission(Admission):
             if path in OPEN_ROUTES or (path in OPERATORS_ROUTES and is_from_this_machine(request, self._links)):
                 await self._turn_without_token(request, path)
                 return await handler(request)
-            caller = self._admit(request, self._known(request) or await self._identified(request), path)
+            client = self._known(request) or await self._identified(request)
+            caller = self._admit(request, client, path)
             return await self._in_turn(request, handler, caller, route.name not in TRANSFERS)
         except ConnectionResetError:
             raise
@@ -135,7 +137,9 @@ class ImagesAdmission(Admission):
         return answer_to(request, error)
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
-        status, headers, kept = self._status, response.headers, request._state  # a miss of `request.get` is slow
+        status = self._status
+        headers = response.headers
+        kept = request._state  # a miss of `request.get` is slow
         staleness = status.staleness_s()
         headers["x-openstack-request-id"] = request_id(request)
         headers["X-Zonegw-State"] = status.state
@@ -165,7 +169,8 @@ class ImagesAdmission(Admission):
         if (moment := self._connections.moment()) != self._moment:
             self._moment = moment
             self._checked = {}
-        if (token := headers.get("X-Auth-Token")) not in self._checked:
+        token = headers.get("X-Auth-Token")
+        if token not in self._checked:
             self._checked[token] = self._authenticator.known(token)
         return self._checked[token]
 
@@ -194,7 +199,8 @@ class ImagesAdmission(Admission):
         who = request._state[IDENTITY] = self._config.policy.recognise(client.identity)
         notes = notes_of(request)
         caller = f"project {who.project}"
-        notes["user"], notes["project"] = who.user, who.project
+        notes["user"] = who.user
+        notes["project"] = who.project
         PROJECT.set(who.project)
         if client.is_cached:
             request[_IS_CACHED] = True
@@ -256,8 +262,10 @@ def begin(request: web.Request, limits: Limits) -> None:
     header = request.headers.get
     if not (header("Host", "") + header("X-Forwarded-Host", "") + header("X-Forwarded-Proto", "")).isascii():
         raise BadRequest("the header Host must be ASCII")
-    if request.method in _WRITES and (wait_s := _registry_wait_s(request, limits)) is not None:
-        request[WAIT_S] = wait_s
+    if request.method in _WRITES:
+        wait_s = _registry_wait_s(request, limits)
+        if wait_s is not None:
+            request[WAIT_S] = wait_s
 
 
 def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:

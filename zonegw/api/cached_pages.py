@@ -89,7 +89,8 @@ class CachedPages:
         self._pages[key] = pieces, size
         self._size_bytes += size
         while self._size_bytes > PAGES_MAX_BYTES:
-            self._size_bytes -= self._pages.popitem(last=False)[1][1]
+            _, (_, evicted_bytes) = self._pages.popitem(last=False)
+            self._size_bytes -= evicted_bytes
 
 
 def _response(pieces: list[bytes]) -> web.StreamResponse:

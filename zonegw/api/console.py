@@ -100,7 +100,8 @@ class ParkedApi:
     async def list(self, request: web.Request) -> web.Response:
         self.policy.require(_RULE, identity(request))
         after = whole("after", request.query.get("after", "0"))
-        limit = max(1, min(whole("limit", request.query.get("limit", str(PARKED_ROWS_MAX))), PARKED_ROWS_MAX))
+        requested = whole("limit", request.query.get("limit", str(PARKED_ROWS_MAX)))
+        limit = max(1, min(requested, PARKED_ROWS_MAX))
         rows = self.parked.listed(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
         return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
@@ -110,8 +111,10 @@ class ParkedApi:
         reason = row["reason"]
         command: Any = write["command"]
         changed = [*(_setting(*pair) for pair in command.get("set", {}).items()), *command.get("unset", ())]
-        changed += ["data"] if command.get("add_locations") or command.get("remove_locations") else []
-        changed += ["members"] if command.get("set_members") or command.get("remove_members") else []
+        if command.get("add_locations") or command.get("remove_locations"):
+            changed.append("data")
+        if command.get("set_members") or command.get("remove_members"):
+            changed.append("members")
         return {
             "position": write["position"],
             "uuid": write["uuid"],

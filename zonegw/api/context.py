@@ -217,7 +217,9 @@ def forwarded_for(request: web.Request) -> str:
     """
     node = _parameters(_last(request, "Forwarded")).get("for", "")
     found = re.fullmatch(r"\[([^]]*)\](?::\w+)?|([^:]*):\w+", node)
-    return node if found is None else found[1] or found[2] or ""
+    if found is None:
+        return node
+    return found[1] or found[2] or ""
 
 
 def _parameters(element: str) -> dict[str, str]:

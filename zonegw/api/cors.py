@@ -67,7 +67,9 @@ class Cors:
         allowed = self._rules.allowed_origin
         if origin is None:
             return None
-        return origin if origin in allowed else "*" if "*" in allowed else None
+        if origin in allowed:
+            return origin
+        return "*" if "*" in allowed else None
 
 
 def _refusal(kind: str, value: str, setting: str) -> Forbidden:

@@ -120,7 +120,8 @@ async def exhaust(request: web.Request, limits: Limits) -> None:
     with suppress(TimeoutError, web.RequestPayloadError):
         read = partial(_next_piece, request)
         async for piece in incoming(read, limits.refused_body_max_s, limits.transfer_bytes_per_s_min):
-            if (left := left - len(piece)) < 0:
+            left -= len(piece)
+            if left < 0:
                 return
 
 
@@ -141,7 +142,8 @@ def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool
     size = announced_size(request)
     md5 = announced_md5(request)
     upload = Upload(caller(request), uuid, size, md5, store, is_staged=is_staged)
-    upload.is_measured, upload.is_repeated = SIZE_HEADER in request.headers, REPEATED_HEADER in request.headers
+    upload.is_measured = SIZE_HEADER in request.headers
+    upload.is_repeated = REPEATED_HEADER in request.headers
     return upload
 
 

@@ -52,6 +52,10 @@ class Drills:
         except RegistryAway as error:
             raise OutcomeUnknown("the registry did not confirm the drill: repeat the request", cause=error) from error
         except RegistryRefused as refused:
-            kind = BadRequest if refused.malformed else NotFound if refused.code == "server_not_found" else Conflict
-            raise kind(f"the drill was not recorded: {refused.message}") from refused
+            message = f"the drill was not recorded: {refused.message}"
+            if refused.malformed:
+                raise BadRequest(message) from refused
+            if refused.code == "server_not_found":
+                raise NotFound(message) from refused
+            raise Conflict(message) from refused
         return web.Response(status=204)

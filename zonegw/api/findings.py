@@ -40,7 +40,7 @@ class FindingsApi:
         self.config.policy.require("operate_zone", identity(request))
         after = request.query.get("after", "")
         try:
-            rows, following = self.findings.page(after and msgspec.convert(after, ServerId))
+            rows, following = self.findings.page(msgspec.convert(after, ServerId) if after else "")
         except msgspec.ValidationError:
             raise BadRequest(f"after must be the ID of a server, not {after!r:.60}") from None
         for row in rows:

@@ -76,7 +76,9 @@ class Waiting:
 
     def _wait_for(self, method: str, path: str) -> Wait | None:
         if path in ("/v2/images", "/v1/", "/v1/images", "/v1/images/detail"):
-            return self._create if method == "POST" else self._list_v2 if path == "/v2/images" else self._list_v1
+            if method == "POST":
+                return self._create
+            return self._list_v2 if path == "/v2/images" else self._list_v1
         if "{id" in path and path.startswith(("/v2/images/", "/v1/images/", "/v2/stores/", "/v2/cache/")):
             return self._image
         if path.startswith("/v1/shared-images/"):

@@ -111,9 +111,8 @@ class MetadefsV2:
     async def show(self, request: web.Request) -> web.Response:
         actions = ("list_metadef_resource_types", *(f"get_metadef_{part}" for part in _ONE))
         metadef = self._found(request, *actions)
-        return json_response(
-            self.projects.shown(_shown(metadef, _PARTS, _prefix(metadef, request.query.get("resource_type"))))
-        )
+        prefix = _prefix(metadef, request.query.get("resource_type"))
+        return json_response(self.projects.shown(_shown(metadef, _PARTS, prefix)))
 
     async def update(self, request: web.Request) -> web.Response:
         """Replace a namespace's own attributes. Its objects, properties, tags and resource type associations are
@@ -148,11 +147,8 @@ class MetadefsV2:
 
     async def associations(self, request: web.Request) -> web.Response:
         metadef = self._found(request, "list_metadef_resource_types")
-        shown = (
-            _associations(metadef)
-            if self.metadefs.allows(identity(request), metadef, "get_metadef_resource_type")
-            else []
-        )
+        may_see = self.metadefs.allows(identity(request), metadef, "get_metadef_resource_type")
+        shown = _associations(metadef) if may_see else []
         return json_response({_ASSOCIATIONS: [_dated(metadef, one) for one in shown]})
 
     async def associate(self, request: web.Request) -> web.Response:
@@ -266,7 +262,8 @@ class MetadefsV2:
         if name is not None and not _is_name(body.get(name)):
             raise BadRequest(f"the body needs {name}, a string that is not empty")
         is_property = request.match_info.get("part") == "properties"
-        for key, schema in [("property", body)] if is_property else property_schemas.schemas_in(body):
+        schemas = [("property", body)] if is_property else property_schemas.schemas_in(body)
+        for key, schema in schemas:
             for problem in property_schemas.problems(key, schema).values():
                 raise BadRequest(problem)
         for part in _PARTS:

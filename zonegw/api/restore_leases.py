@@ -46,7 +46,8 @@ class RestoreLeases:
         now_s = time.monotonic()
         self._leases = {holder: lease for holder, lease in self._leases.items() if lease[1] > now_s and holder != run}
         for holder, (held, _) in self._leases.items():
-            if not held or not wanted or held & wanted or len(self._leases) >= _LEASES_MAX:
+            overlaps = not held or not wanted or held & wanted
+            if overlaps or len(self._leases) >= _LEASES_MAX:
                 return web.json_response({"holder": holder})
         self._leases[run] = wanted, now_s + LEASE_S
         return web.json_response({"holder": run})

@@ -97,8 +97,10 @@ class ImagesV1:
 
     async def _page(self, shown: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
         query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
-        found = [*map(self.images.with_local_ids, await read_full_page(self.images, identity(request), query))]
-        return await images_text(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found), True
+        page = await read_full_page(self.images, identity(request), query)
+        images = [*map(self.images.with_local_ids, page)]
+        pieces = await images_text(request, self.images.turns, lambda image: orjson.dumps(shown(image)), images)
+        return pieces, True
 
     # One image.
 
@@ -142,13 +144,15 @@ class ImagesV1:
             return self._answer(await self.images.update(caller(request), image["uuid"], changes))
         size = _announced_size(request, meta)
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
-        upload.is_measured, upload.is_repeated = meta.size is not None, REPEATED_HEADER in request.headers
+        upload.is_measured = meta.size is not None
+        upload.is_repeated = REPEATED_HEADER in request.headers
         return self._answer(await self._uploaded(request, upload, body, admission_of(request)))
 
     async def _uploaded(
         self, request: web.Request, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]
     ) -> Image:
-        if (image := await self.data.upload(upload, body, on_admitted, client_tokens(request))) is None:
+        image = await self.data.upload(upload, body, on_admitted, client_tokens(request))
+        if image is None:
             raise OutcomeUnknown("the image got these data, and was deleted before this answer")
         return image
 

@@ -97,7 +97,8 @@ def from_headers(headers: Iterable[tuple[str, str]]) -> Meta:
         if prefix == META:
             _ATTRIBUTES.get(name, _ignored)(meta, name, value)
         elif prefix == COPY_FROM:
-            meta.source = COPY_FROM if value else meta.source
+            if value:
+                meta.source = COPY_FROM
         elif not name.startswith(RESERVED_PREFIX):
             meta.properties[name] = value
     return meta

@@ -100,7 +100,8 @@ class ImagesV2:
 
         It may not if it could show locations, because their URLs come from the data stores and not from the database.
         """
-        return not ((self.show_locations or who.is_service) and any(image["locations"] for image in images))
+        may_see_locations = self.show_locations or who.is_service
+        return not (may_see_locations and any(image["locations"] for image in images))
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
@@ -122,7 +123,8 @@ class ImagesV2:
         uuid = request.match_info["id"]
         current = self.images.show(identity(request), uuid)
         body = await json_body(request, self.limits, any_type=True)
-        if content_type(request) == PATCH_V21 and (added := snapshot_in_patch(body)):
+        added = snapshot_in_patch(body) if content_type(request) == PATCH_V21 else None
+        if added:
             await self.data.adopt_snapshot(caller(request), uuid, str(added.uri), added.sha512, within_write=True)
             return encoded_response(self._encoder(request)(self.images.show_written(identity(request), current)))
         changes = parse_patch(content_type(request), body, current, self.limits)

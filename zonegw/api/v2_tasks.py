@@ -113,8 +113,10 @@ def parse_task(body: Any) -> tuple[str, dict[str, Any]]:
     """Parse the body of an import task into the data's URL and the new image's attributes. Raises BadRequest."""
     match body:
         case {"type": "import", "input": {"import_from": str(uri), "image_properties": dict(described), **rest}}:
-            found = rest.get("import_from_format")
-            return uri, {"container_format": "bare", **({"disk_format": found} if found else {}), **described}
+            defaults = {"container_format": "bare"}
+            if disk_format := rest.get("import_from_format"):
+                defaults["disk_format"] = disk_format
+            return uri, defaults | described
     raise BadRequest('the body must be {"type": "import", "input": {"import_from": URL, "image_properties": {...}}}')
 
 

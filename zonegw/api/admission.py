@@ -50,7 +50,7 @@ OPEN_ROUTES = frozenset(
 )
 _WRITES = frozenset({"POST", "PUT", "PATCH", "DELETE"})
 # The HTTP statuses after which OpenStack's clients retry a request automatically.
-_REPEATED = (401, 503)
+_RETRIED_STATUSES = (401, 503)
 
 
 class Status(Monitored, Protocol):
@@ -88,7 +88,7 @@ class ImagesAdmission(Admission):
         self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
         # Requests that arrive together with the same token share one token check.
         self._moment: object = None
-        self._checked: dict[str | None, Client | None] = {}
+        self._clients_by_token: dict[str | None, Client | None] = {}
         # Waiting requests hold connections, so each project gets only a share of the connection limit.
         self._admitted = Shares(self._connections.open_max)
         self._running = FairQueue(config.limits.requests_max, "requests (limits.requests_max)")
@@ -119,16 +119,16 @@ class ImagesAdmission(Admission):
             if self._status.is_retired() and not is_still_served(request.path):
                 raise ZoneRetired(self._config.zone)
             if path in OPEN_ROUTES or (path in OPERATORS_ROUTES and is_from_this_machine(request, self._links)):
-                await self._turn_without_token(request, path)
+                await self._queue_unauthenticated(request, path)
                 return await handler(request)
-            client = self._known(request) or await self._identified(request)
+            client = self._known_client(request) or await self._authenticate(request)
             caller = self._admit(request, client, path)
-            return await self._in_turn(request, handler, caller, route.name not in TRANSFERS)
+            return await self._queue_and_handle(request, handler, caller, route.name not in TRANSFERS)
         except ConnectionResetError:
             raise
         except Exception as error:
             refusal = answer_to(request, error)
-        if refusal.status in _REPEATED and route.name in TRANSFERS and request.method in _WRITES:
+        if refusal.status in _RETRIED_STATUSES and route.name in TRANSFERS and request.method in _WRITES:
             await exhaust(request, self._config.limits)
         return refusal
 
@@ -139,22 +139,22 @@ class ImagesAdmission(Admission):
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         status = self._status
         headers = response.headers
-        kept = request._state  # a miss of `request.get` is slow
+        request_state = request._state  # a miss of `request.get` is slow
         staleness = status.staleness_s()
         headers["x-openstack-request-id"] = request_id(request)
         headers["X-Zonegw-State"] = status.state
         headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
-        headers[REVISION] = kept.get(LEADER_CURSOR) or status.cursor()
-        if _IS_CACHED in kept:
+        headers[REVISION] = request_state.get(LEADER_CURSOR) or status.cursor()
+        if _IS_CACHED in request_state:
             headers[IDENTITY_HEADER] = "cached"
-        if kept.get(IS_STALE):
+        if request_state.get(IS_STALE):
             headers["X-Zonegw-Stale"] = "no-majority"
         if self._config.cors.allowed_origin:
             self._cors.stamp(request, response)
 
     # Authentication.
 
-    def _known(self, request: web.Request) -> Client | None:
+    def _known_client(self, request: web.Request) -> Client | None:
         """Return the request's client if its token can be validated without calling Keystone, otherwise None.
 
         Also adds the client's address and global request ID to the request's log fields.
@@ -168,23 +168,23 @@ class ImagesAdmission(Admission):
             return None
         if (moment := self._connections.moment()) != self._moment:
             self._moment = moment
-            self._checked = {}
+            self._clients_by_token = {}
         token = headers.get("X-Auth-Token")
-        if token not in self._checked:
-            self._checked[token] = self._authenticator.known(token)
-        return self._checked[token]
+        if token not in self._clients_by_token:
+            self._clients_by_token[token] = self._authenticator.known(token)
+        return self._clients_by_token[token]
 
-    async def _identified(self, request: web.Request) -> Client:
+    async def _authenticate(self, request: web.Request) -> Client:
         """Authenticate the request, calling Keystone if necessary. Raises the errors of `Authenticator.identify`."""
         connections = self._connections
         headers = request.headers
         sender = self._links.client(request) or connections.owner(request.protocol)
-        shown = Credentials(
+        credentials = Credentials(
             sender, headers.get("X-Auth-Token"), headers.get("X-Service-Token"), request.method, request.path
         )
         try:
             with connections.identifying(request.protocol):
-                return await self._authenticator.identify(shown)
+                return await self._authenticator.identify(credentials)
         except GatewayError:
             # Refusals queue behind each other, so that they don't delay requests with valid tokens.
             await connections.turn(request.protocol)
@@ -214,7 +214,7 @@ class ImagesAdmission(Admission):
 
     # Queueing.
 
-    async def _turn_without_token(self, request: web.Request, path: str | None) -> None:
+    async def _queue_unauthenticated(self, request: web.Request, path: str | None) -> None:
         """Wait until the fair scheduling of clients lets an unauthenticated request start.
 
         The request takes no slot of `limits.requests_max`, because a load balancer may have used the same connection
@@ -226,28 +226,28 @@ class ImagesAdmission(Admission):
         else:
             await self._connections.turn(request.protocol)
 
-    async def _in_turn(
-        self, request: web.Request, handler: Handler, caller: str, needs_place: bool
+    async def _queue_and_handle(
+        self, request: web.Request, handler: Handler, caller: str, needs_slot: bool
     ) -> web.StreamResponse:
         """Queue the request fairly among projects, and then run its handler. Raises Unavailable if too many requests
         wait.
 
-        With `needs_place`, the request holds a slot of `limits.requests_max`. Data transfers don't: they have their own
+        With `needs_slot`, the request holds a slot of `limits.requests_max`. Data transfers don't: they have their own
         queues and can take hours, during which their clients poll.
         """
         if not self._admitted.take_if_free(caller):
             raise Unavailable("too many requests are waiting (limits.connections_max); try again later")
-        has_place = False
+        has_slot = False
         try:
-            if needs_place and not self._running.take_if_free(caller):
+            if needs_slot and not self._running.take_if_free(caller):
                 await self._running.take(caller)
-            has_place = needs_place
+            has_slot = needs_slot
             await self._connections.turn(request.protocol)
-            if (seen := request.headers.get(REVISION, "none")) != "none":
-                await self._status.reached(seen)
+            if (client_cursor := request.headers.get(REVISION, "none")) != "none":
+                await self._status.reached(client_cursor)
             return await handler(request)
         finally:
-            if has_place:
+            if has_slot:
                 self._running.give_back(caller)
             self._admitted.give_back(caller)
 

@@ -37,40 +37,40 @@ class CachedPages:
         self._size_bytes = 0
 
     async def answer(
-        self, request: web.Request, make: Callable[[web.Request], Awaitable[Made]], *, variant: bool = False
+        self, request: web.Request, render: Callable[[web.Request], Awaitable[Made]], *, variant: bool = False
     ) -> web.StreamResponse:
-        """Respond to a list request from the cache, calling `make` to render the page on a miss.
+        """Respond to a list request from the cache, calling `render` to render the page on a miss.
 
-        A page that `make` declares cacheable may depend only on the committed database, the access rules, the identity,
-        the URL and `variant`. `make` runs inside `Turns.listing`.
+        A page that `render` declares cacheable may depend only on the committed database, the access rules, the
+        identity, the URL and `variant`. `render` runs inside `Turns.listing`.
         """
         key = identity(request), request.raw_path, variant
-        self._renew()
-        if (kept := self._pages.get(key)) is not None:
-            return _response(kept[0])
+        self._clear_if_outdated()
+        if (entry := self._pages.get(key)) is not None:
+            return _response(entry[0])
         async with self._images.turns.listing(key[0].project):
-            version = self._renew()
-            if (kept := self._pages.get(key)) is not None:  # an identical request cached it during the wait
-                return _response(kept[0])
-            pieces, may_keep = await make(request)
-        if may_keep and self._renew() == version:
-            self._keep(key, pieces)
+            version = self._clear_if_outdated()
+            if (entry := self._pages.get(key)) is not None:  # an identical request cached it during the wait
+                return _response(entry[0])
+            pieces, may_cache = await render(request)
+        if may_cache and self._clear_if_outdated() == version:
+            self._insert(key, pieces)
         return _response(pieces)
 
-    def single(self, request: web.Request, make: Callable[[web.Request], Made], *, variant: bool) -> web.Response:
-        """Respond to a request for one image from the cache, calling `make` on a miss. `make` must return the JSON in
-        one piece.
+    def single(self, request: web.Request, render: Callable[[web.Request], Made], *, variant: bool) -> web.Response:
+        """Respond to a request for one image from the cache, calling `render` on a miss. `render` must return the JSON
+        in one piece.
         """
         key = identity(request), request.raw_path, variant
-        self._renew()
-        if (kept := self._pages.get(key)) is not None:
-            return encoded_response(kept[0][0])
-        pieces, may_keep = make(request)
-        if may_keep:
-            self._keep(key, pieces)
+        self._clear_if_outdated()
+        if (entry := self._pages.get(key)) is not None:
+            return encoded_response(entry[0][0])
+        pieces, may_cache = render(request)
+        if may_cache:
+            self._insert(key, pieces)
         return encoded_response(pieces[0])
 
-    def _renew(self) -> object:
+    def _clear_if_outdated(self) -> object:
         """Clear the cache if the database or the access rules have changed, and return their current combined
         version.
         """
@@ -82,7 +82,7 @@ class CachedPages:
             self._size_bytes = 0
         return version
 
-    def _keep(self, key: tuple[Identity, str, bool], pieces: list[bytes]) -> None:
+    def _insert(self, key: tuple[Identity, str, bool], pieces: list[bytes]) -> None:
         size = _ENTRY_BYTES + len(key[1]) + sum(map(len, pieces))
         if size > PAGE_MAX_BYTES or key in self._pages:
             return

@@ -110,7 +110,7 @@ class ParkedApi:
         write = row["write"]
         reason = row["reason"]
         command: Any = write["command"]
-        changed = [*(_setting(*pair) for pair in command.get("set", {}).items()), *command.get("unset", ())]
+        changed = [*(_format_change(*pair) for pair in command.get("set", {}).items()), *command.get("unset", ())]
         if command.get("add_locations") or command.get("remove_locations"):
             changed.append("data")
         if command.get("set_members") or command.get("remove_members"):
@@ -128,14 +128,14 @@ class ParkedApi:
         }
 
     async def retry(self, request: web.Request) -> web.Response:
-        position, new_uuid = await self._asked(request, "new_uuid")
-        return _decided(request, await self.parked.retry(position, new_uuid=new_uuid))
+        position, new_uuid = await self._parse_decision(request, "new_uuid")
+        return _decision_response(request, await self.parked.retry(position, new_uuid=new_uuid))
 
     async def discard(self, request: web.Request) -> web.Response:
-        position, confirmed = await self._asked(request, "yes")
-        return _decided(request, await self.parked.discard(position, confirmed=confirmed))
+        position, confirmed = await self._parse_decision(request, "yes")
+        return _decision_response(request, await self.parked.discard(position, confirmed=confirmed))
 
-    async def _asked(self, request: web.Request, option: str) -> tuple[int, bool]:
+    async def _parse_decision(self, request: web.Request, option: str) -> tuple[int, bool]:
         """Authorize a retry or discard request, and return the parked write's position and the boolean `option` from
         the body. Raises Forbidden, BadRequest.
         """
@@ -147,7 +147,7 @@ class ParkedApi:
         return position, body.get(option, False)
 
 
-def _setting(name: str, value: object) -> str:
+def _format_change(name: str, value: object) -> str:
     """Format a changed attribute as `name = value` for the summary of a parked write.
 
     A property is shown without its value, which may be protected even from administrators.
@@ -155,6 +155,6 @@ def _setting(name: str, value: object) -> str:
     return name if name.startswith("properties.") else f"{name} = {value!s:.{_VALUE_CHARS_MAX}}"
 
 
-def _decided(request: web.Request, done: dict[str, Any]) -> web.Response:
-    note(request, image=done["uuid"])
-    return json_response(done)
+def _decision_response(request: web.Request, result: dict[str, Any]) -> web.Response:
+    note(request, image=result["uuid"])
+    return json_response(result)

@@ -84,23 +84,23 @@ class _ImageList:
     def __init__(self, encode: Callable[[Image], bytes]) -> None:
         self._encode = encode
         self._pieces: list[bytes] = []
-        self._begun = [b'{"images":[']
+        self._current_piece = [b'{"images":[']
         self._size = 0
 
     def add(self, image: Image) -> None:
         encoded = self._encode(image)
         if self._pieces or self._size:
-            self._begun.append(b",")
-        self._begun.append(encoded)
+            self._current_piece.append(b",")
+        self._current_piece.append(encoded)
         self._size += len(encoded)
         if self._size >= _PIECE_BYTES:
-            self._pieces.append(b"".join(self._begun))
-            self._begun = []
+            self._pieces.append(b"".join(self._current_piece))
+            self._current_piece = []
             self._size = 0
 
-    def ended(self, others: dict[str, Any]) -> list[bytes]:
+    def finish(self, others: dict[str, Any]) -> list[bytes]:
         end = b"]," + orjson.dumps(others)[1:] if others else b"]}"
-        return [*self._pieces, b"".join([*self._begun, end])]
+        return [*self._pieces, b"".join([*self._current_piece, end])]
 
 
 async def images_text(
@@ -116,7 +116,7 @@ async def images_text(
     """
     text = _ImageList(encode)
     await turns.apply(identity(request).project, text.add, images)
-    return text.ended(others)
+    return text.finish(others)
 
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:
@@ -216,10 +216,10 @@ def forwarded_for(request: web.Request) -> str:
     none.
     """
     node = _parameters(_last(request, "Forwarded")).get("for", "")
-    found = re.fullmatch(r"\[([^]]*)\](?::\w+)?|([^:]*):\w+", node)
-    if found is None:
+    match = re.fullmatch(r"\[([^]]*)\](?::\w+)?|([^:]*):\w+", node)
+    if match is None:
         return node
-    return found[1] or found[2] or ""
+    return match[1] or match[2] or ""
 
 
 def _parameters(element: str) -> dict[str, str]:

@@ -35,7 +35,7 @@ class Cors:
 
     def permit(self, preflight: web.Request) -> web.Response:
         """Respond to a preflight. Raises Forbidden with the setting to change: browsers don't show why they failed."""
-        if self._allowed(preflight) is None:
+        if self._allowed_origin(preflight) is None:
             raise _refusal("origin", preflight.headers["Origin"], "allowed_origin")
         method = preflight.headers[_REQUESTED_METHOD]
         if method not in self._rules.allow_methods:
@@ -51,7 +51,7 @@ class Cors:
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS headers that let a web page of an allowed origin read the response."""
-        origin = self._allowed(request)
+        origin = self._allowed_origin(request)
         response.headers["Vary"] = "Origin"
         if origin is None:
             return
@@ -61,7 +61,7 @@ class Cors:
         if self._rules.expose_headers:
             response.headers["Access-Control-Expose-Headers"] = ",".join(self._rules.expose_headers)
 
-    def _allowed(self, request: web.Request) -> str | None:
+    def _allowed_origin(self, request: web.Request) -> str | None:
         """Return the value for Access-Control-Allow-Origin, or None if the request has no allowed origin."""
         origin = request.headers.get("Origin")
         allowed = self._rules.allowed_origin

@@ -31,7 +31,7 @@ SIZE_HEADER = "X-OpenStack-Image-Size"
 # The header with which a load balancer marks an upload as a retry. A client that forges it can harm only itself.
 REPEATED_HEADER = "X-Zonegw-Repeated"
 # Headers with a size or checksum, by which a truncated retry would be detected.
-_PROOFS = (SIZE_HEADER, "Content-MD5", "x-image-meta-size", "x-image-meta-checksum")
+_INTEGRITY_HEADERS = (SIZE_HEADER, "Content-MD5", "x-image-meta-size", "x-image-meta-checksum")
 _IS_ADMITTED = web.RequestKey("is_admitted", bool)
 _FIRST_PIECE = web.RequestKey("first_piece", bytes)
 
@@ -42,7 +42,7 @@ class Downloads:
     def __init__(self, limits: Limits, reports: Reports | None = None) -> None:
         self._limits = limits
         self._reports = reports
-        self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
+        self._slots = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
     async def send(
         self,
@@ -54,7 +54,7 @@ class Downloads:
 
         Returns None if the image has no data. Raises Unavailable if too many downloads are waiting.
         """
-        async with self._places.place(identity(request).project):
+        async with self._slots.place(identity(request).project):
             for is_last in (False, True):
                 if (found := await find()) is None:
                     break
@@ -113,15 +113,15 @@ async def exhaust(request: web.Request, limits: Limits) -> None:
     checksum that would reveal a truncation, or watches for early responses (`Expect`), as curl does.
     """
     headers = request.headers
-    is_exempt = "Expect" in headers or any(headers.get(name, "0") != "0" for name in _PROOFS)
+    is_exempt = "Expect" in headers or any(headers.get(name, "0") != "0" for name in _INTEGRITY_HEADERS)
     if is_exempt or _IS_ADMITTED in request or "X-Auth-Token" not in headers or not request.body_exists:
         return
-    left = limits.image_max_bytes
+    remaining_bytes = limits.image_max_bytes
     with suppress(TimeoutError, web.RequestPayloadError):
         read = partial(_next_piece, request)
         async for piece in incoming(read, limits.refused_body_max_s, limits.transfer_bytes_per_s_min):
-            left -= len(piece)
-            if left < 0:
+            remaining_bytes -= len(piece)
+            if remaining_bytes < 0:
                 return
 
 

@@ -44,17 +44,17 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
 
     Old Glance clients send Content-Range instead of Range. Raises RangeUnsatisfiable, BadRequest.
     """
-    old = request.headers.get("Content-Range", "").partition("/")[0].replace(" ", "=", 1)
-    unit, _, text = request.headers.get("Range", old).partition("=")
+    legacy_range = request.headers.get("Content-Range", "").partition("/")[0].replace(" ", "=", 1)
+    unit, _, text = request.headers.get("Range", legacy_range).partition("=")
     if unit.strip().lower() != "bytes":  # RFC 9110 14.2: ignore units that are not known
         return None
     if "," in text:
         raise BadRequest("ask for one range at a time")
-    found = RANGE.fullmatch(text.strip())
-    if found is None:
+    match = RANGE.fullmatch(text.strip())
+    if match is None:
         raise RangeUnsatisfiable(f"{text!r:.60} is no range of bytes: write START-END, START- or -LENGTH", size=size)
-    first = found["first"]
-    last = found["last"]
+    first = match["first"]
+    last = match["last"]
     start = int(first) if first else max(0, size - int(last))
     end = min(int(last) + 1, size) if first and last else size
     if start >= end:
@@ -88,7 +88,7 @@ async def send_file(request: web.Request, source: File, headers: dict[str, str],
         transport = request.transport
         plain = transport is not None and transport.get_extra_info("sslcontext") is None
         writer = await response.prepare(request)
-        with _cut_off(request):
+        with _abort_on_error(request):
             if plain and transport is not None and writer is not None:
                 writer.send_headers()
                 await _sendfile(transport, file, start, end, limits)
@@ -108,7 +108,7 @@ async def send_stream(
     response.
     """
     response, start, end = begin(request, size, headers)
-    return await send_pieces(request, response, _resumed(read, start, end, limits), limits)
+    return await send_pieces(request, response, _read_with_resume(read, start, end, limits), limits)
 
 
 async def send_pieces(
@@ -121,7 +121,7 @@ async def send_pieces(
     async with aclosing(pieces):
         piece = await anext(pieces, None)
         await response.prepare(request)
-        with _cut_off(request):
+        with _abort_on_error(request):
             while piece is not None:
                 await _write(request, response, piece, limits)
                 piece = await anext(pieces, None)
@@ -130,7 +130,7 @@ async def send_pieces(
     return response
 
 
-async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
+async def _read_with_resume(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
     """Yield the data from `start` to `end`, resuming the read if the gateway that supplies them stalls or restarts.
 
     Like a disk, that gateway gets `limits.file_call_max_s` to recover. After that, GatewaysAway is raised.
@@ -153,7 +153,7 @@ async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncG
         await asyncio.sleep(backoff.next_s())
 
 
-async def _turn() -> None:
+async def _wait_for_turn() -> None:
     loop = asyncio.get_running_loop()
     if loop not in _TURNS:
         _TURNS[loop] = Turns(_PIECES_AT_ONCE)
@@ -161,13 +161,13 @@ async def _turn() -> None:
 
 
 async def _write(request: web.Request, response: web.StreamResponse, piece: bytes, limits: Limits) -> None:
-    await _turn()
+    await _wait_for_turn()
     async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
         await response.write(piece)
 
 
 @contextmanager
-def _cut_off(request: web.Request) -> Iterator[None]:
+def _abort_on_error(request: web.Request) -> Iterator[None]:
     """Abort the connection if the block raises. Once the headers are sent, that is the only way to report a failure to
     the client.
     """
@@ -198,17 +198,17 @@ async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, en
     """Send a byte range of the file with sendfile. While a slow client's socket is full, the wait is in the event loop
     and occupies no thread.
     """
-    await _flushed(transport, limits)
+    await _wait_until_flushed(transport, limits)
     socket = os.dup(transport.get_extra_info("socket").fileno())
     try:
         while start < end:
-            await _turn()
+            await _wait_for_turn()
             if transport.is_closing():
                 raise ConnectionResetError("the client is gone")
             try:
                 sent = await file.use(partial(_send_piece, socket, start, min(SENDFILE_BYTES, end - start)))
             except BlockingIOError:
-                await _writable(transport, socket, limits)
+                await _wait_until_writable(transport, socket, limits)
                 continue
             if sent == 0:
                 raise OSError("the file is shorter than it was")
@@ -231,17 +231,17 @@ def _send_piece(socket: int, start: int, size: int, handle: int) -> int:
     return os.sendfile(socket, handle, start, size)
 
 
-async def _flushed(transport: asyncio.Transport, limits: Limits) -> None:
+async def _wait_until_flushed(transport: asyncio.Transport, limits: Limits) -> None:
     """Wait until the transport has sent its buffer."""
     while transport.get_write_buffer_size() > 0 and not transport.is_closing():
         socket = os.dup(transport.get_extra_info("socket").fileno())
         try:
-            await _writable(transport, socket, limits)
+            await _wait_until_writable(transport, socket, limits)
         finally:
             os.close(socket)
 
 
-async def _writable(transport: asyncio.Transport, socket: int, limits: Limits) -> None:
+async def _wait_until_writable(transport: asyncio.Transport, socket: int, limits: Limits) -> None:
     """Wait until the socket accepts more data. Raises TimeoutError if the client reads too slowly."""
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()

@@ -70,7 +70,7 @@ def build_interzone_app(
             raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
         return await handler(request)
 
-    app = Admission("interzone", answers).application(in_turn, _gateways_only, _refusing, no_retired_zone)
+    app = Admission("interzone", answers).application(in_turn, _gateways_only, _errors_as_text, no_retired_zone)
     app.add_routes(routes)
     return app
 
@@ -79,7 +79,7 @@ def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application
     """Build the application that serves other zones' requests which another gateway of the group has authenticated and
     forwarded.
     """
-    app = web.Application(middlewares=[_refusing])
+    app = web.Application(middlewares=[_errors_as_text])
     app.add_routes(routes)
     return app
 
@@ -98,7 +98,7 @@ async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 @web.middleware
-async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _errors_as_text(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert a GatewayError into a plain-text response, which the calling gateway can log."""
     try:
         return await handler(request)
@@ -114,7 +114,7 @@ class InterzoneHandlers:
     def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
         link = blobs.machine.link
         limits = blobs.machine.link.limits
-        self._own = blobs.own_stores
+        self._own_stores = blobs.own_stores
         self._reader = blobs.reader
         self._uploads = uploads
         self._orders = orders
@@ -138,16 +138,16 @@ class InterzoneHandlers:
         ]
 
     async def ready(self, request: web.Request) -> web.Response:
-        own = self._own
+        own = self._own_stores
         body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": [None, *own.offered]}
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def _data(self, request: web.Request) -> Data:
         key = request.match_info["key"]
-        found = await self._reader.for_zone(key) if keys.is_valid(key) else None
-        if found is None:
+        data = await self._reader.for_zone(key) if keys.is_valid(key) else None
+        if data is None:
             raise web.HTTPNotFound(text="no such data here")
-        return found
+        return data
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         """Respond with a key's data, or with one byte range of them.
@@ -155,7 +155,7 @@ class InterzoneHandlers:
         They are sent in the compressed format of `frames` if the caller accepts it; gateways of earlier releases don't.
         """
         data = await self._data(request)
-        with self._stream(request):
+        with self._stream_slot(request):
             if request.headers.get("Accept") == frames.CONTENT_TYPE and data.size:
                 part = requested_range(request, data.size)
                 body = self._ranges(data, [part or (0, data.size)])
@@ -167,7 +167,7 @@ class InterzoneHandlers:
     async def read_ranges(self, request: web.Request) -> web.StreamResponse:
         """Respond with the byte ranges that the request's body lists, concatenated and in the format of `frames`."""
         data = await self._data(request)
-        with self._stream(request):
+        with self._stream_slot(request):
             try:
                 body = await read_body(request, self._limits.fetch_idle_max_s, self._limits.transfer_bytes_per_s_min)
                 wanted = msgspec.msgpack.decode(body, type=list[Range])
@@ -186,7 +186,7 @@ class InterzoneHandlers:
         data = await self._data(request)
         start = int(request.match_info["start"])
         ranges.check([(start, data.size)], data.size)
-        with self._stream(request):
+        with self._stream_slot(request):
             return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
 
     async def read_summary(self, request: web.Request) -> web.Response:
@@ -210,11 +210,11 @@ class InterzoneHandlers:
     async def put(self, request: web.Request) -> web.Response:
         async with self._puts.place(request[CALLER]):
             uuid = request.headers.get(IMAGE_HEADER, "")
-            body = self._received(request)
+            body = self._receive_body(request)
             store = request.headers.get(STORE_HEADER)
             stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
-        found = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
-        return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
+        result = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
+        return web.Response(status=201, body=orjson.dumps(result), content_type="application/json")
 
     async def order(self, request: web.Request) -> web.StreamResponse:
         """Accept a remote upload for which this zone fetches the data itself, instead of receiving them in the body as
@@ -223,8 +223,8 @@ class InterzoneHandlers:
         uuid = request.headers.get(IMAGE_HEADER, "")
         store = request.headers.get(STORE_HEADER)
         async with self._puts.place(request[CALLER]):
-            answer = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
-            return await send_pieces(request, web.StreamResponse(), answer, self._limits)
+            pieces = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
+            return await send_pieces(request, web.StreamResponse(), pieces, self._limits)
 
     async def withdraw(self, request: web.Request) -> web.Response:
         self._uploads.withdraw(request[CALLER], _key(request))
@@ -232,13 +232,13 @@ class InterzoneHandlers:
         return web.Response(status=204)
 
     @contextmanager
-    def _stream(self, request: web.Request) -> Iterator[None]:
+    def _stream_slot(self, request: web.Request) -> Iterator[None]:
         if not self._streams.free_for(request[CALLER]):
             raise DataUnavailable(BUSY, retry_after_s=1)
         with self._streams.taken(request[CALLER]), self._pacing.sending(request.transport, request[CALLER]):
             yield
 
-    async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
+    async def _receive_body(self, request: web.Request) -> AsyncIterator[bytes]:
         """Yield the body of a remote upload in pieces, within the bandwidth limit.
 
         The sending gateway may itself be waiting for a slow client, so its idle timeout is longer than a client's.

@@ -52,7 +52,7 @@ class Waiting:
         self._projects = projects
 
     def before(self, route: web.RouteDef) -> web.RouteDef:
-        if (wait := self._wait_for(route.method, route.path)) is None:
+        if (wait := self._choose_wait(route.method, route.path)) is None:
             return route
         handler: Handler = route.handler
         store = self._images.store
@@ -65,7 +65,7 @@ class Waiting:
                 if catalogue.position(read) is not None:
                     await wait(request)
                 # Check now, because the first images may arrive before the handler checks.
-                elif wait in (self._list_v1, self._list_v2):
+                elif wait in (self._before_list_v1, self._before_list_v2):
                     self._images.require_catalogue(read)
             response = await handler(request)
             if _IS_PARTIAL in request:
@@ -74,52 +74,52 @@ class Waiting:
 
         return web.RouteDef(route.method, route.path, waiting, route.kwargs)
 
-    def _wait_for(self, method: str, path: str) -> Wait | None:
+    def _choose_wait(self, method: str, path: str) -> Wait | None:
         if path in ("/v2/images", "/v1/", "/v1/images", "/v1/images/detail"):
             if method == "POST":
-                return self._create
-            return self._list_v2 if path == "/v2/images" else self._list_v1
+                return self._before_create
+            return self._before_list_v2 if path == "/v2/images" else self._before_list_v1
         if "{id" in path and path.startswith(("/v2/images/", "/v1/images/", "/v2/stores/", "/v2/cache/")):
-            return self._image
+            return self._before_image_request
         if path.startswith("/v1/shared-images/"):
-            return self._shared
-        return self._own if path == "/v2/info/usage" else None
+            return self._before_shared_images
+        return self._wait_for_own_project if path == "/v2/info/usage" else None
 
-    async def _own(self, request: web.Request) -> None:
+    async def _wait_for_own_project(self, request: web.Request) -> None:
         await self._projects.require([identity(request).project])
 
-    async def _create(self, request: web.Request) -> None:
+    async def _before_create(self, request: web.Request) -> None:
         """Before an image is created, wait for the project's images, so that quotas count them all.
 
         If they are unavailable, the request proceeds: a backup must not fail for that reason.
         """
         with suppress(Unavailable):
-            await self._own(request)
+            await self._wait_for_own_project(request)
 
-    async def _image(self, request: web.Request) -> None:
+    async def _before_image_request(self, request: web.Request) -> None:
         name = request.match_info["id"]
         if request.path.startswith("/v2"):
-            await self._named(request, [name] if is_uuid(name) else [])
+            await self._wait_for_images(request, [name] if is_uuid(name) else [])
         elif name.isascii() and name.isdigit() and len(name) <= _NUMBER_DIGITS_MAX:
-            await self._named(request, [int(name)])
+            await self._wait_for_images(request, [int(name)])
 
-    async def _named(self, request: web.Request, names: Iterable[str | int]) -> None:
+    async def _wait_for_images(self, request: web.Request, names: Iterable[str | int]) -> None:
         who = identity(request)
         read = self._images.store.committed()
         catalogue = self._images.catalogue
-        lacking = [
+        missing = [
             name
             for name in names
             if not (catalogue.by_number(read, name) if isinstance(name, int) else catalogue.is_used(read, name))
         ]
-        if not lacking:
+        if not missing:
             await self._projects.note(who.project)
         elif who.is_admin:
-            await self._projects.require_owners(lacking)
+            await self._projects.require_owners(missing)
         else:
-            await self._own(request)
+            await self._wait_for_own_project(request)
 
-    async def _list_v2(self, request: web.Request) -> None:
+    async def _before_list_v2(self, request: web.Request) -> None:
         who = identity(request)
         images = self._images
         if not who.is_admin and learnt.is_held(images.store.committed(), who.project):
@@ -128,27 +128,27 @@ class Waiting:
         if query.visibility in ("public", "community"):
             await self._projects.note(who.project)
         elif query.uuids is not None:
-            await self._named(request, [uuid for uuid in query.uuids if is_uuid(uuid)])
+            await self._wait_for_images(request, [uuid for uuid in query.uuids if is_uuid(uuid)])
         elif query.number is not None:
-            await self._named(request, [query.number])
+            await self._wait_for_images(request, [query.number])
         else:
-            await self._list(request, query)
+            await self._wait_for_listed_project(request, query)
 
-    async def _list_v1(self, request: web.Request) -> None:
+    async def _before_list_v1(self, request: web.Request) -> None:
         pairs = self._images.projects.query(request.query.items())
-        await self._list(request, v1_query.parse(pairs, identity(request), self._images.limits))
+        await self._wait_for_listed_project(request, v1_query.parse(pairs, identity(request), self._images.limits))
 
-    async def _list(self, request: web.Request, query: ListQuery) -> None:
+    async def _wait_for_listed_project(self, request: web.Request, query: ListQuery) -> None:
         if not identity(request).is_admin or query.as_project:
-            await self._own(request)
+            await self._wait_for_own_project(request)
         elif query.owner is not None:
             await self._projects.require_owned(query.owner)
         else:
             with suppress(Unavailable):
-                await self._own(request)
+                await self._wait_for_own_project(request)
             request[_IS_PARTIAL] = True
 
-    async def _shared(self, request: web.Request) -> None:
+    async def _before_shared_images(self, request: web.Request) -> None:
         who = identity(request)
         member = self._images.projects.inward(request.match_info["member"])
         await self._projects.require([member if who.is_admin else who.project])

@@ -5,12 +5,12 @@ from typing import Any
 from zonegw.api.schema import many, read_only
 
 
-def _text(description: str, length: int | None = 80) -> dict[str, Any]:
+def _string(description: str, length: int | None = 80) -> dict[str, Any]:
     return {"type": "string", "description": description} | ({"maxLength": length} if length else {})
 
 
 _TYPES = ["array", "boolean", "integer", "number", "object", "string", None]
-_TEXTS = {"type": "array", "items": {"type": "string"}}
+_STRINGS = {"type": "array", "items": {"type": "string"}}
 _COUNT = {"type": "integer", "minimum": 0}
 _TIMES = {
     "created_at": read_only("string", "When the namespace was created", format="date-time"),
@@ -21,14 +21,14 @@ _LINKS = {"self": read_only("string", "Path of this object"), "schema": read_onl
 _PROPERTY = {
     "name": "property",
     "properties": {
-        "name": _text("Name of the property, without the prefix of a resource type"),
-        "title": _text("Name for people", None),
-        "description": _text("What the property does", None),
+        "name": _string("Name of the property, without the prefix of a resource type"),
+        "title": _string("Name for people", None),
+        "description": _string("What the property does", None),
         "type": {"type": "string", "enum": _TYPES, "description": "JSON type of the value"},
-        "operators": {**_TEXTS, "description": "Operators that a value can begin with"},
+        "operators": {**_STRINGS, "description": "Operators that a value can begin with"},
         "enum": {"type": "array", "description": "The possible values"},
         "default": {"description": "The value of resources that don't have the property"},
-        "required": _TEXTS,
+        "required": _STRINGS,
         "minimum": {"type": "number"},
         "maximum": {"type": "number"},
         "minLength": _COUNT,
@@ -50,22 +50,22 @@ _PROPERTIES = {"type": "object", "additionalProperties": {"type": "object", "req
 _OBJECT = {
     "name": "object",
     "properties": {
-        "name": _text("Name of the object"),
-        "description": _text("What its properties are for", None),
-        "required": {**_TEXTS, "description": "Properties that must be set together"},
+        "name": _string("Name of the object"),
+        "description": _string("What its properties are for", None),
+        "required": {**_STRINGS, "description": "Properties that must be set together"},
         "properties": _PROPERTIES,
         **_TIMES,
         **_LINKS,
     },
     "required": ["name"],
 }
-_TAG = {"name": "tag", "properties": {"name": _text("The tag"), **_TIMES}, "required": ["name"]}
+_TAG = {"name": "tag", "properties": {"name": _string("The tag"), **_TIMES}, "required": ["name"]}
 _RESOURCE_TYPE = {
     "name": "resource_type_association",
     "properties": {
-        "name": _text("Resource type as Heat names it, for example OS::Nova::Flavor"),
-        "prefix": _text("What the names of properties begin with on resources of this type, with its separator"),
-        "properties_target": _text("Which of the resource's properties are meant, if it has several kinds"),
+        "name": _string("Resource type as Heat names it, for example OS::Nova::Flavor"),
+        "prefix": _string("What the names of properties begin with on resources of this type, with its separator"),
+        "properties_target": _string("Which of the resource's properties are meant, if it has several kinds"),
         **_TIMES,
     },
     "required": ["name"],
@@ -73,12 +73,12 @@ _RESOURCE_TYPE = {
 _NAMESPACE = {
     "name": "namespace",
     "properties": {
-        "namespace": _text("Unique name"),
-        "display_name": _text("Name for people"),
-        "description": _text("What the definitions are for", 500),
+        "namespace": _string("Unique name"),
+        "display_name": _string("Name for people"),
+        "description": _string("What the definitions are for", 500),
         "visibility": {"type": "string", "enum": ["public", "private"], "description": "Which projects can find it"},
         "protected": {"type": "boolean", "description": "If true, nothing of the namespace can be deleted"},
-        "owner": _text("Project that owns the namespace", 255),
+        "owner": _string("Project that owns the namespace", 255),
         "resource_type_associations": {"type": "array", "items": {"type": "object"}},
         "properties": _PROPERTIES,
         "objects": {"type": "array", "items": {"type": "object"}},

@@ -48,7 +48,7 @@ _NAMESPACE = _NAMESPACES + "/{namespace:[^/]+}"
 _PART = _NAMESPACE + "/{part:objects|properties|tags}"
 _ASSOCIATIONS = "resource_type_associations"
 _PARTS = ("objects", "properties", "tags", _ASSOCIATIONS)
-_ONE = {"objects": "object", "properties": "property", "tags": "tag"}
+_SINGULAR = {"objects": "object", "properties": "property", "tags": "tag"}
 _READ_ONLY = ("self", "schema", "created_at", "updated_at")
 
 
@@ -93,10 +93,12 @@ class MetadefsV2:
             raise BadRequest(f"namespaces are sorted by {', '.join(SORT_KEYS)}, asc or desc")
         if query.get("visibility") not in (None, "", "public", "private"):
             raise BadRequest("visibility must be public or private")
-        found = [metadef for metadef in await self.metadefs.visible(who) if _matches(metadef, query)]
-        found.sort(key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc")
-        shown, more = page(found, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
-        outlines = [self.projects.shown(_shown(metadef, (_ASSOCIATIONS,))) for metadef in shown]
+        namespaces = [metadef for metadef in await self.metadefs.visible(who) if _matches(metadef, query)]
+        namespaces.sort(
+            key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc"
+        )
+        shown, more = page(namespaces, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
+        outlines = [self.projects.shown(_render_namespace(metadef, (_ASSOCIATIONS,))) for metadef in shown]
         body: Document = {"namespaces": outlines, "first": _NAMESPACES, "schema": "/v2/schemas/metadefs/namespaces"}
         if more:
             body["next"] = str(request.rel_url.update_query(marker=shown[-1]["namespace"]))
@@ -105,14 +107,14 @@ class MetadefsV2:
     async def create(self, request: web.Request) -> web.Response:
         body = await self._body(request, "namespace")
         metadef = await self.metadefs.create(identity(request), body.pop("namespace"), body)
-        shown = self.projects.shown(_shown(metadef, _PARTS))
+        shown = self.projects.shown(_render_namespace(metadef, _PARTS))
         return json_response(shown, status=201, headers={"Location": shown["self"]})
 
     async def show(self, request: web.Request) -> web.Response:
-        actions = ("list_metadef_resource_types", *(f"get_metadef_{part}" for part in _ONE))
-        metadef = self._found(request, *actions)
+        actions = ("list_metadef_resource_types", *(f"get_metadef_{part}" for part in _SINGULAR))
+        metadef = self._find_namespace(request, *actions)
         prefix = _prefix(metadef, request.query.get("resource_type"))
-        return json_response(self.projects.shown(_shown(metadef, _PARTS, prefix)))
+        return json_response(self.projects.shown(_render_namespace(metadef, _PARTS, prefix)))
 
     async def update(self, request: web.Request) -> web.Response:
         """Replace a namespace's own attributes. Its objects, properties, tags and resource type associations are
@@ -131,7 +133,7 @@ class MetadefsV2:
             definition.update({"visibility": "private", **owner, **body, **parts})
 
         metadef = await self.metadefs.change(identity(request), name, "modify_metadef_namespace", edit)
-        return json_response(self.projects.shown(_shown(metadef, ())))
+        return json_response(self.projects.shown(_render_namespace(metadef, ())))
 
     async def delete(self, request: web.Request) -> web.Response:
         await self.metadefs.delete(identity(request), request.match_info["namespace"])
@@ -142,28 +144,34 @@ class MetadefsV2:
     async def resource_types(self, request: web.Request) -> web.Response:
         who = identity(request)
         self.metadefs.policy.require("list_metadef_resource_types", who)
-        used = {one["name"] for metadef in await self.metadefs.visible(who) for one in _associations(metadef)}
+        used = {
+            association["name"]
+            for metadef in await self.metadefs.visible(who)
+            for association in _associations(metadef)
+        }
         return json_response({"resource_types": [{"name": name} for name in sorted(used.union(KNOWN_RESOURCE_TYPES))]})
 
     async def associations(self, request: web.Request) -> web.Response:
-        metadef = self._found(request, "list_metadef_resource_types")
+        metadef = self._find_namespace(request, "list_metadef_resource_types")
         may_see = self.metadefs.allows(identity(request), metadef, "get_metadef_resource_type")
         shown = _associations(metadef) if may_see else []
-        return json_response({_ASSOCIATIONS: [_dated(metadef, one) for one in shown]})
+        return json_response({_ASSOCIATIONS: [_with_timestamps(metadef, association) for association in shown]})
 
     async def associate(self, request: web.Request) -> web.Response:
         new = await self._body(request, "name")
         metadef = await self._change(
-            request, "add_metadef_resource_type_association", lambda found: metadefs.add(found, _ASSOCIATIONS, [new])
+            request,
+            "add_metadef_resource_type_association",
+            lambda definition: metadefs.add(definition, _ASSOCIATIONS, [new]),
         )
-        return json_response(_dated(metadef, new), status=201)
+        return json_response(_with_timestamps(metadef, new), status=201)
 
     async def dissociate(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
         await self._change(
             request,
             "remove_metadef_resource_type_association",
-            lambda found: metadefs.remove(found, _ASSOCIATIONS, name),
+            lambda definition: metadefs.remove(definition, _ASSOCIATIONS, name),
         )
         return web.Response(status=204)
 
@@ -171,24 +179,24 @@ class MetadefsV2:
 
     async def items(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
-        metadef = self._found(request, f"get_metadef_{part}")
+        metadef = self._find_namespace(request, f"get_metadef_{part}")
         if part == "properties":
             return json_response({part: metadef["definition"].get(part, {})})
-        found = metadefs.items(metadef["definition"], part)
+        items = metadefs.items(metadef["definition"], part)
         if part == "objects" and not self.metadefs.allows(identity(request), metadef, "get_metadef_object"):
-            found = []
-        shown, _ = page(found, request.query, len(found), lambda one: str(one["name"]))
-        return json_response({part: [_item(metadef, part, one) for one in shown]})
+            items = []
+        shown, _ = page(items, request.query, len(items), lambda item: str(item["name"]))
+        return json_response({part: [_render_item(metadef, part, item) for item in shown]})
 
     async def item(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
         name = request.match_info["name"]
-        metadef = self._found(request, f"get_metadef_{_ONE[part]}")
+        metadef = self._find_namespace(request, f"get_metadef_{_SINGULAR[part]}")
         prefix = _prefix(metadef, request.query.get("resource_type")) if part == "properties" else ""
         if not name.startswith(prefix):
             raise NotFound(f"On this resource type, properties of the namespace begin with {prefix!r}")
-        found = metadefs.item(metadef["definition"], part, name.removeprefix(prefix))
-        return json_response(_item(metadef, part, found))
+        item = metadefs.item(metadef["definition"], part, name.removeprefix(prefix))
+        return json_response(_render_item(metadef, part, item))
 
     async def add(self, request: web.Request) -> web.Response:
         """Add an object or a property to a namespace, or replace all of its tags. With `X-Openstack-Append: true`, the
@@ -217,34 +225,34 @@ class MetadefsV2:
         return await self._add(request, "tags", {"name": request.match_info["name"]})
 
     async def _add(self, request: web.Request, part: str, new: Document) -> web.Response:
-        action = f"add_metadef_{_ONE[part]}"
-        metadef = await self._change(request, action, lambda found: metadefs.add(found, part, [new]))
-        return json_response(_item(metadef, part, new), status=201)
+        action = f"add_metadef_{_SINGULAR[part]}"
+        metadef = await self._change(request, action, lambda definition: metadefs.add(definition, part, [new]))
+        return json_response(_render_item(metadef, part, new), status=201)
 
     async def replace(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
         name = request.match_info["name"]
         new = await self._body(request, "name")
-        action = f"modify_metadef_{_ONE[part]}"
-        metadef = await self._change(request, action, lambda found: metadefs.replace(found, part, name, new))
-        return json_response(_item(metadef, part, new))
+        action = f"modify_metadef_{_SINGULAR[part]}"
+        metadef = await self._change(request, action, lambda definition: metadefs.replace(definition, part, name, new))
+        return json_response(_render_item(metadef, part, new))
 
     async def remove(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
         name = request.match_info["name"]
-        action = f"{'remove' if part == 'properties' else 'delete'}_metadef_{_ONE[part]}"
-        await self._change(request, action, lambda found: metadefs.remove(found, part, name))
+        action = f"{'remove' if part == 'properties' else 'delete'}_metadef_{_SINGULAR[part]}"
+        await self._change(request, action, lambda definition: metadefs.remove(definition, part, name))
         return web.Response(status=204)
 
     async def remove_all(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
         action = "delete_metadef_tags" if part == "tags" else "delete_metadef_namespace"
-        await self._change(request, action, lambda found: metadefs.remove(found, part))
+        await self._change(request, action, lambda definition: metadefs.remove(definition, part))
         return web.Response(status=204)
 
     # Shared by the handlers.
 
-    def _found(self, request: web.Request, *actions: str) -> Metadef:
+    def _find_namespace(self, request: web.Request, *actions: str) -> Metadef:
         return self.metadefs.show(identity(request), request.match_info["namespace"], *actions)
 
     async def _change(self, request: web.Request, action: str, edit: Edit) -> Metadef:
@@ -268,11 +276,11 @@ class MetadefsV2:
                 raise BadRequest(problem)
         for part in _PARTS:
             if isinstance(body.get(part), list):
-                body[part] = [_written(one) if isinstance(one, dict) else one for one in body[part]]
-        return self.projects.taken(_written(body))
+                body[part] = [_writable_fields(item) if isinstance(item, dict) else item for item in body[part]]
+        return self.projects.taken(_writable_fields(body))
 
 
-def _written(body: Document) -> Document:
+def _writable_fields(body: Document) -> Document:
     return {
         field: value
         for field, value in body.items()
@@ -295,7 +303,7 @@ def _matches(metadef: Metadef, query: Any) -> bool:
     types = query.get("resource_types")
     if visibility not in (None, metadef["definition"].get("visibility", "private")):
         return False
-    return not types or any(one["name"] in types.split(",") for one in _associations(metadef))
+    return not types or any(association["name"] in types.split(",") for association in _associations(metadef))
 
 
 def _associations(metadef: Metadef) -> list[Document]:
@@ -304,44 +312,51 @@ def _associations(metadef: Metadef) -> list[Document]:
 
 def _prefix(metadef: Metadef, resource_type: str | None) -> str:
     """Return the prefix of the namespace's property names on `resource_type`, or "" if there is none."""
-    return next((one.get("prefix", "") for one in _associations(metadef) if one["name"] == resource_type), "")
+    return next(
+        (
+            association.get("prefix", "")
+            for association in _associations(metadef)
+            if association["name"] == resource_type
+        ),
+        "",
+    )
 
 
 # Rendering as JSON. Items carry the timestamps of their namespace, which changes as a whole.
 
 
-def _dated(metadef: Metadef, shown: Document) -> Document:
+def _with_timestamps(metadef: Metadef, shown: Document) -> Document:
     times = {"created_at": timestamp(metadef["created_at"]), "updated_at": timestamp(metadef["updated_at"])}
     return shown | times
 
 
-def _item(metadef: Metadef, part: str, one: Document, prefix: str = "") -> Document:
+def _render_item(metadef: Metadef, part: str, item: Document, prefix: str = "") -> Document:
     if part == "properties":
-        return one
+        return item
     if part != "objects":
-        return _dated(metadef, one)
-    path = f"{_path(metadef)}/objects/{quote(one['name'], safe=':')}"
-    shown = _dated(metadef, one) | {"self": path, "schema": "/v2/schemas/metadefs/object"}
-    shown["properties"] = {prefix + name: schema for name, schema in one.get("properties", {}).items()}
-    shown["required"] = [prefix + name for name in one.get("required", [])]
+        return _with_timestamps(metadef, item)
+    path = f"{_path(metadef)}/objects/{quote(item['name'], safe=':')}"
+    shown = _with_timestamps(metadef, item) | {"self": path, "schema": "/v2/schemas/metadefs/object"}
+    shown["properties"] = {prefix + name: schema for name, schema in item.get("properties", {}).items()}
+    shown["required"] = [prefix + name for name in item.get("required", [])]
     return shown
 
 
-def _shown(metadef: Metadef, parts: tuple[str, ...], prefix: str = "") -> Document:
+def _render_namespace(metadef: Metadef, parts: tuple[str, ...], prefix: str = "") -> Document:
     """Return the API's representation of a namespace, including those of its `parts` (such as objects or tags) that are
     not empty.
     """
     definition = metadef["definition"]
     shown = {"namespace": metadef["namespace"], "visibility": "private", "protected": False}
     shown |= {name: value for name, value in definition.items() if name not in _PARTS}
-    shown = _dated(metadef, shown) | {"self": _path(metadef), "schema": "/v2/schemas/metadefs/namespace"}
+    shown = _with_timestamps(metadef, shown) | {"self": _path(metadef), "schema": "/v2/schemas/metadefs/namespace"}
     for part in parts:
         if part == "properties":
-            found: Any = {prefix + name: schema for name, schema in definition.get(part, {}).items()}
+            content: Any = {prefix + name: schema for name, schema in definition.get(part, {}).items()}
         else:
-            found = [_item(metadef, part, one, prefix) for one in metadefs.items(definition, part)]
-        if found:
-            shown[part] = found
+            content = [_render_item(metadef, part, item, prefix) for item in metadefs.items(definition, part)]
+        if content:
+            shown[part] = content
     return shown
 
 

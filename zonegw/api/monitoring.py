@@ -16,7 +16,7 @@ from zonegw.metrics import GatewayMetrics, PeerMetrics
 # These routes reveal addresses, other zones and the load of all projects. So only administrators and clients on the
 # gateway's own machine may use them.
 OPERATORS_ROUTES = frozenset({"/metrics", "/zonegw/v1/status"})
-_OF_PROXIES = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Real-IP", "Forwarded", "Via")
+_PROXY_HEADERS = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Real-IP", "Forwarded", "Via")
 
 
 class Monitored(Protocol):
@@ -36,7 +36,7 @@ def is_from_this_machine(request: web.Request, links: Links) -> bool:
     a local client address.
     """
     client = links.client(request)
-    if client is None and any(name in request.headers for name in _OF_PROXIES):
+    if client is None and any(name in request.headers for name in _PROXY_HEADERS):
         return False
     # A proxy that sets only one of X-Forwarded-For and Forwarded passes the other on as the client sent it.
     if forwarded_for(request) not in ("", client):

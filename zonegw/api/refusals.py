@@ -65,8 +65,8 @@ def message_in(body: bytes) -> str:
     as text.
     """
     text = body.decode(errors="replace")
-    if found := re.search(r"</h1>\n  (.*)<br /><br />", text, re.DOTALL):
-        return html.unescape(found[1])
+    if match := re.search(r"</h1>\n  (.*)<br /><br />", text, re.DOTALL):
+        return html.unescape(match[1])
     with suppress(orjson.JSONDecodeError, KeyError, TypeError):
         return str(orjson.loads(text)["message"])
     return text

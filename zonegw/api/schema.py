@@ -101,12 +101,12 @@ MEMBER_PROPERTIES: dict[str, dict[str, Any]] = {
 }
 
 
-def many(name: str, one: dict[str, Any]) -> dict[str, Any]:
-    """Return the schema of a paginated list called `name`, whose items have the schema `one`."""
+def many(name: str, item_schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the schema of a paginated list called `name`, whose items have the schema `item_schema`."""
     return {
         "name": name,
         "properties": {
-            name: {"type": "array", "items": one},
+            name: {"type": "array", "items": item_schema},
             "first": {"type": "string"},
             "next": {"type": "string"},
             "schema": {"type": "string"},
@@ -174,11 +174,11 @@ def schemas_for(disk_formats: tuple[str, ...], container_formats: tuple[str, ...
 
 
 def timestamp(microseconds: int) -> str:
-    return _second_text(microseconds // 1_000_000)
+    return _format_second(microseconds // 1_000_000)
 
 
 @lru_cache(64)
-def _second_text(second: int) -> str:
+def _format_second(second: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))
 
 

@@ -95,11 +95,11 @@ class ImagesV1:
     async def detail(self, request: web.Request) -> web.StreamResponse:
         return await self.pages.answer(request, partial(self._page, v1_headers.document))
 
-    async def _page(self, shown: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
+    async def _page(self, render: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
         query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
         page = await read_full_page(self.images, identity(request), query)
         images = [*map(self.images.with_local_ids, page)]
-        pieces = await images_text(request, self.images.turns, lambda image: orjson.dumps(shown(image)), images)
+        pieces = await images_text(request, self.images.turns, lambda image: orjson.dumps(render(image)), images)
         return pieces, True
 
     # One image.
@@ -127,8 +127,8 @@ class ImagesV1:
             size = _announced_size(request, meta)
             new = NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
-            image = await self._uploaded(request, upload, body, lambda: None)  # a retry creates another image
-        return self._answer(image, status=201)
+            image = await self._upload(request, upload, body, lambda: None)  # a retry creates another image
+        return self._image_response(image, status=201)
 
     @in_steps(Body.DATA_OR_NONE)
     async def update(self, request: web.Request) -> web.StreamResponse:
@@ -141,14 +141,14 @@ class ImagesV1:
         if body is not None and image["status"] not in ("queued", "saving"):
             raise Conflict("Cannot upload to an unqueued image")
         if body is None:
-            return self._answer(await self.images.update(caller(request), image["uuid"], changes))
+            return self._image_response(await self.images.update(caller(request), image["uuid"], changes))
         size = _announced_size(request, meta)
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
         upload.is_measured = meta.size is not None
         upload.is_repeated = REPEATED_HEADER in request.headers
-        return self._answer(await self._uploaded(request, upload, body, admission_of(request)))
+        return self._image_response(await self._upload(request, upload, body, admission_of(request)))
 
-    async def _uploaded(
+    async def _upload(
         self, request: web.Request, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]
     ) -> Image:
         image = await self.data.upload(upload, body, on_admitted, client_tokens(request))
@@ -176,14 +176,14 @@ class ImagesV1:
         return meta
 
     def _headers(self, image: Image) -> dict[str, str]:
-        return v1_headers.to_headers(self.images.with_local_ids(image)) | _place(image)
+        return v1_headers.to_headers(self.images.with_local_ids(image)) | _location_and_etag(image)
 
     def _data_headers(self, image: Image) -> dict[str, str]:
         return self._headers(image) | {"Content-Type": OCTETS}
 
-    def _answer(self, image: Image, *, status: int = 200) -> web.Response:
+    def _image_response(self, image: Image, *, status: int = 200) -> web.Response:
         shown = v1_headers.document(self.images.with_local_ids(image))
-        return json_response({"image": shown}, status=status, headers=_place(image))
+        return json_response({"image": shown}, status=status, headers=_location_and_etag(image))
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:
         """Return the request's image data as a stream, or None if the body is empty. Raises BadRequest for a wrong
@@ -202,11 +202,15 @@ class ImagesV1:
 
     async def list_members(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        sees = self.images.policy.allows("get_members", identity(request), image)
-        found = await self.members.of(identity(request), image["uuid"]) if sees else []
+        may_see = self.images.policy.allows("get_members", identity(request), image)
+        members = await self.members.of(identity(request), image["uuid"]) if may_see else []
         outward = self.images.projects.outward
         return json_response(
-            {"members": [{"member_id": outward(one["member_id"]), "can_share": one["can_share"]} for one in found]}
+            {
+                "members": [
+                    {"member_id": outward(member["member_id"]), "can_share": member["can_share"]} for member in members
+                ]
+            }
         )
 
     async def replace_members(self, request: web.Request) -> web.StreamResponse:
@@ -229,11 +233,13 @@ class ImagesV1:
         return web.Response(status=204)
 
     async def shared_images(self, request: web.Request) -> web.StreamResponse:
-        found = await self.members.shared_with(identity(request), self._member(request))
-        return json_response({"shared_images": [{"image_id": number, "can_share": can} for number, can in found]})
+        shares = await self.members.shared_with(identity(request), self._member(request))
+        return json_response(
+            {"shared_images": [{"image_id": number, "can_share": can_share} for number, can_share in shares]}
+        )
 
 
-def _place(image: Image) -> dict[str, str]:
+def _location_and_etag(image: Image) -> dict[str, str]:
     headers = {"Location": f"/v1/images/{image['number']}"}
     return headers | {"ETag": image["checksum"]} if image["checksum"] else headers
 

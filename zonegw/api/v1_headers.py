@@ -89,13 +89,15 @@ def from_headers(headers: Iterable[tuple[str, str]]) -> Meta:
     ignored, because clients send back all that they received."""
     meta = Meta()
     for header, text in headers:
-        prefix = next((one for one in (PROPERTY, META, COPY_FROM) if header.lower().startswith(one)), None)
+        prefix = next(
+            (candidate for candidate in (PROPERTY, META, COPY_FROM) if header.lower().startswith(candidate)), None
+        )
         if prefix is None:
             continue
         name = plain(decode(header[len(prefix) :]))
         value = decode(text)
         if prefix == META:
-            _ATTRIBUTES.get(name, _ignored)(meta, name, value)
+            _ATTRIBUTES.get(name, _ignore)(meta, name, value)
         elif prefix == COPY_FROM:
             if value:
                 meta.source = COPY_FROM
@@ -104,72 +106,72 @@ def from_headers(headers: Iterable[tuple[str, str]]) -> Meta:
     return meta
 
 
-def _text(meta: Meta, name: str, value: str) -> None:
+def _set_string(meta: Meta, name: str, value: str) -> None:
     meta.attributes[name] = value or None
 
 
-def _owner(meta: Meta, name: str, value: str) -> None:
+def _set_owner(meta: Meta, name: str, value: str) -> None:
     if value:
         meta.attributes[name] = value
 
 
-def _minimum(meta: Meta, name: str, value: str) -> None:
+def _set_minimum(meta: Meta, name: str, value: str) -> None:
     meta.attributes[name] = whole(name, value or "0")
 
 
-def _truth(meta: Meta, name: str, value: str) -> None:
+def _set_boolean(meta: Meta, name: str, value: str) -> None:
     meta.attributes[name] = value.lower() in TRUE_WORDS
 
 
-def _is_public(meta: Meta, name: str, value: str) -> None:
+def _set_is_public(meta: Meta, name: str, value: str) -> None:
     meta.is_public = value.lower() in TRUE_WORDS
 
 
-def _number(meta: Meta, name: str, value: str) -> None:
+def _set_number(meta: Meta, name: str, value: str) -> None:
     meta.number = whole(name, value) if value else None
 
 
-def _size(meta: Meta, name: str, value: str) -> None:
+def _set_size(meta: Meta, name: str, value: str) -> None:
     meta.size = whole(name, value) if value else None
 
 
-def _checksum(meta: Meta, name: str, value: str) -> None:
+def _set_checksum(meta: Meta, name: str, value: str) -> None:
     meta.checksum = value.lower() or None
 
 
-def _store(meta: Meta, name: str, value: str) -> None:
+def _set_store(meta: Meta, name: str, value: str) -> None:
     meta.store = value or None
 
 
-def _location(meta: Meta, name: str, value: str) -> None:
+def _set_source(meta: Meta, name: str, value: str) -> None:
     if value:
         meta.source = META + name
 
 
-def _status(meta: Meta, name: str, value: str) -> None:
+def _check_status(meta: Meta, name: str, value: str) -> None:
     if value and value not in IMAGE_STATUSES:
         raise BadRequest(f"Invalid image status {value!r:.60}; it is one of {', '.join(IMAGE_STATUSES)}")
 
 
-def _ignored(meta: Meta, name: str, value: str) -> None:
+def _ignore(meta: Meta, name: str, value: str) -> None:
     pass
 
 
 _ATTRIBUTES = {
-    "id": _number,
-    "name": _text,
-    "disk_format": _text,
-    "container_format": _text,
-    "owner": _owner,
-    "min_disk": _minimum,
-    "min_ram": _minimum,
-    "protected": _truth,
-    "is_public": _is_public,
-    "size": _size,
-    "checksum": _checksum,
-    "store": _store,
-    "location": _location,
-    "status": _status,
+    "id": _set_number,
+    "name": _set_string,
+    "disk_format": _set_string,
+    "container_format": _set_string,
+    "owner": _set_owner,
+    "min_disk": _set_minimum,
+    "min_ram": _set_minimum,
+    "protected": _set_boolean,
+    "is_public": _set_is_public,
+    "size": _set_size,
+    "checksum": _set_checksum,
+    "store": _set_store,
+    "location": _set_source,
+    "status": _check_status,
 }
 
 

@@ -37,7 +37,7 @@ def parse(pairs: Iterable[tuple[str, str]], who: Identity, limits: Limits) -> Li
     query.sort = [("number" if key == "id" else key, descending) for key, descending in query.sort]
     query.member_statuses = visibility.MEMBER_STATUSES  # v1 lists shared images whether they were accepted or not
     query.predicates.append(lambda image: image["number"] is not None)
-    _choose_public(query, who, given.get("is_public", "true").lower())
+    _filter_by_visibility(query, who, given.get("is_public", "true").lower())
     for name, value in given.items():
         _filter(query, name, value)
     if who.is_admin and given.get("deleted", "").lower() in TRUE_WORDS:
@@ -45,7 +45,7 @@ def parse(pairs: Iterable[tuple[str, str]], who: Identity, limits: Limits) -> Li
     return query
 
 
-def _choose_public(query: ListQuery, who: Identity, is_public: str) -> None:
+def _filter_by_visibility(query: ListQuery, who: Identity, is_public: str) -> None:
     """Add the visibility filter to `query`. Only administrators can change it with `is_public`; by default they see the
     same images as ordinary users of their project.
     """
@@ -72,7 +72,7 @@ def _filter(query: ListQuery, name: str, value: str) -> None:
     elif name.startswith("property-"):
         query.properties.append((name.removeprefix("property-"), value))
     elif name == "changes-since":
-        since = _moment(value)
+        since = _parse_time_us(value)
         query.predicates.append(lambda image: image["updated_at"] >= since)
     elif name == "marker":
         query.marker_number = whole(name, value)
@@ -83,7 +83,7 @@ def _equal(name: str, value: str) -> Callable[[Image], bool]:
     return lambda image: value_of(image) == value
 
 
-def _moment(text: str) -> int:
+def _parse_time_us(text: str) -> int:
     """Convert an ISO 8601 time to microseconds since 1970. A time without a time zone is taken as UTC."""
     try:
         moment = datetime.fromisoformat(text)

@@ -48,7 +48,7 @@ from zonegw.records import Image
 # If this request header is "all", images include the attributes that Glance lacks.
 ATTRIBUTES_HEADER = "X-Zonegw-Attributes"
 # The attributes that list stores.
-_OF_STORES = ("stores", *IMPORT_STATE)
+_STORE_ATTRIBUTES = ("stores", *IMPORT_STATE)
 
 
 @dataclass(slots=True)
@@ -89,11 +89,11 @@ class ImagesV2:
         query = parse_query(self.images.catalogue_query(request.query.items()), self.limits)
         pairs = [(name, value) for name, value in request.query.items() if name != "marker"]
         others = {"first": _link(pairs), "schema": "/v2/schemas/images"}
-        found = await read_page(self.images, who, query)
-        if found.next_marker is not None:
-            others["next"] = f"{others['first']}{'&' if pairs else '?'}marker={found.next_marker}"
-        pieces = await images_text(request, self.images.turns, self._encoder(request), found.images, **others)
-        return pieces, self._may_cache(who, found.images)
+        page = await read_page(self.images, who, query)
+        if page.next_marker is not None:
+            others["next"] = f"{others['first']}{'&' if pairs else '?'}marker={page.next_marker}"
+        pieces = await images_text(request, self.images.turns, self._encoder(request), page.images, **others)
+        return pieces, self._may_cache(who, page.images)
 
     def _may_cache(self, who: Identity, images: Sequence[Image]) -> bool:
         """Return whether a response with these images may be cached.
@@ -112,9 +112,9 @@ class ImagesV2:
         return encoded_response(self._encoder(request)(image), status=201, headers=headers)
 
     async def show(self, request: web.Request) -> web.Response:
-        return self.pages.single(request, self._shown, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
+        return self.pages.single(request, self._render_image, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
 
-    def _shown(self, request: web.Request) -> Made:
+    def _render_image(self, request: web.Request) -> Made:
         who = identity(request)
         image = self.images.show(who, request.match_info["id"])
         return [self._encoder(request, with_aliases=True)(image)], self._may_cache(who, [image])
@@ -141,11 +141,11 @@ class ImagesV2:
         an image to wait for a copy.
         """
         who = identity(request)
-        may_know = self.show_locations or who.is_service
+        may_see_locations = self.show_locations or who.is_service
         plain_in = None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone
 
         def encode(image: Image) -> bytes:
-            is_located = may_know and image["locations"]
+            is_located = may_see_locations and image["locations"]
             locations = self._shown_locations(who, image) if is_located else ()
             if not (locations or (is_located and with_aliases)):
                 return text_of(self.images.with_local_ids(image), _without_locations, plain_in)
@@ -153,7 +153,7 @@ class ImagesV2:
             if locations:
                 shown |= {"locations": locations, "direct_url": locations[0]["url"]}
             if with_aliases:
-                shown |= {name: self.stores.with_aliases(shown[name]) for name in _OF_STORES if name in shown}
+                shown |= {name: self.stores.with_aliases(shown[name]) for name in _STORE_ATTRIBUTES if name in shown}
             return orjson.dumps(shown)
 
         return encode

@@ -45,10 +45,10 @@ class ImportV2:
 
     def headers(self) -> dict[str, str]:
         """Return the headers that list the stores and import methods in the response to an image's creation."""
-        found = {"OpenStack-image-store-ids": self.stores.header()}
+        headers = {"OpenStack-image-store-ids": self.stores.header()}
         if self.imports.methods:
-            found["OpenStack-image-import-methods"] = ",".join(self.imports.methods)
-        return found
+            headers["OpenStack-image-import-methods"] = ",".join(self.imports.methods)
+        return headers
 
     # Import.
 
@@ -89,7 +89,7 @@ class ImportV2:
 
     async def list_stores(self, request: web.Request) -> web.Response:
         reachable = await self.stores.reachable()
-        return json_response({"stores": [self._store(name, there) for name, there in reachable.items()]})
+        return json_response({"stores": [self._store(name, is_reachable) for name, is_reachable in reachable.items()]})
 
     def _store(self, name: str, reachable: bool) -> dict[str, Any]:
         zone, store = self.stores.target(name)
@@ -100,9 +100,9 @@ class ImportV2:
     async def detail_stores(self, request: web.Request) -> web.Response:
         self.images.policy.require("stores_info_detail", identity(request))
         rows = [
-            self._store(name, there)
+            self._store(name, is_reachable)
             | {"type": self.stores.kind(name), "weight": 0, "properties": await self._properties(name)}
-            for name, there in (await self.stores.reachable()).items()
+            for name, is_reachable in (await self.stores.reachable()).items()
         ]
         return json_response({"stores": rows})
 
@@ -134,8 +134,8 @@ def parse_import(body: Any, store: str | None) -> Wanted:
         name,
         uri,
         stores,
-        all_stores=_truth(body, "all_stores", default=False),
-        must_succeed=_truth(body, "all_stores_must_succeed", default=True),
+        all_stores=_boolean(body, "all_stores", default=False),
+        must_succeed=_boolean(body, "all_stores_must_succeed", default=True),
     )
 
 
@@ -144,11 +144,15 @@ def parse_location(body: Any) -> Wanted:
     url = body.get("url") if isinstance(body, dict) else None
     if not isinstance(url, str) or not isinstance(body, dict):
         raise BadRequest('the body must be {"url": URL}, and can have "validation_data"')
-    known = body.get("validation_data") or {}
-    digest = known.get("os_hash_value") if isinstance(known, dict) else None
-    if not known or (isinstance(known, dict) and not any(known.values())):
+    validation = body.get("validation_data") or {}
+    digest = validation.get("os_hash_value") if isinstance(validation, dict) else None
+    if not validation or (isinstance(validation, dict) and not any(validation.values())):
         return Wanted(LOCATION, url)
-    if not isinstance(digest, str) or not SHA512.fullmatch(digest) or known.get("os_hash_algo", "sha512") != "sha512":
+    if (
+        not isinstance(digest, str)
+        or not SHA512.fullmatch(digest)
+        or validation.get("os_hash_algo", "sha512") != "sha512"
+    ):
         raise BadRequest('validation_data must be {"os_hash_algo": "sha512", "os_hash_value": DIGEST in hexadecimal}')
     return Wanted(LOCATION, url, sha512=digest.lower())
 
@@ -175,7 +179,7 @@ def _stores(body: dict[str, Any], header: str | None) -> tuple[str, ...]:
     return tuple(stores)
 
 
-def _truth(body: dict[str, Any], name: str, *, default: bool) -> bool:
+def _boolean(body: dict[str, Any], name: str, *, default: bool) -> bool:
     value = body.get(name, default)
     if not isinstance(value, bool):
         raise BadRequest(f"'{name}' must be true or false")

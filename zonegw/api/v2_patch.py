@@ -39,13 +39,13 @@ def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any],
     for name, value in body.items():
         _refuse_read_only(name)
         if name in DEFAULTS:
-            attributes[name] = _whole(value)
-        elif not _is_missing(name, value):
+            attributes[name] = _int_if_whole(value)
+        elif not _is_unset_reference(name, value):
             properties[name] = value
     return uuid, attributes, properties, tags
 
 
-def _whole(value: Any) -> Any:
+def _int_if_whole(value: Any) -> Any:
     """Convert a whole float such as 1.0, which JSON Schema counts as an integer, to an int. Return other values
     unchanged.
     """
@@ -73,7 +73,7 @@ def _refuse_read_only(name: str) -> None:
         raise Forbidden(f"Attribute '{name}' is reserved.")
 
 
-def _is_missing(name: str, value: Any) -> bool:
+def _is_unset_reference(name: str, value: Any) -> bool:
     """Return whether a property that refers to an image (`kernel_id`, `ramdisk_id`) is null or empty, and so counts as
     unset. Return False for other properties.
 
@@ -154,7 +154,7 @@ class _Editor:
         elif name in DEFAULTS:
             if verb == "remove":
                 raise Forbidden(f"Property {name} may not be removed.")
-            self.set[name] = _whole(value)
+            self.set[name] = _int_if_whole(value)
         else:
             self._property(verb, name, value)
 
@@ -165,7 +165,7 @@ class _Editor:
         attribute = f"properties.{name}"
         if verb != "add" and name not in self._properties:
             raise Conflict(f"Property {name} does not exist.")
-        if verb == "remove" or _is_missing(name, value):
+        if verb == "remove" or _is_unset_reference(name, value):
             self._properties.pop(name, None)
             self.set.pop(attribute, None)
             if name in self._present:  # otherwise this PATCH has added it

@@ -27,7 +27,7 @@ class SharingV2:
             web.get(_IMAGE + "/members", self.list, allow_head=False),
             web.post(_IMAGE + "/members", self.add),
             web.get(_IMAGE + "/members/{member:[^/]+}", self.show, allow_head=False),
-            web.put(_IMAGE + "/members/{member:[^/]+}", self.answer),
+            web.put(_IMAGE + "/members/{member:[^/]+}", self.set_status),
             web.delete(_IMAGE + "/members/{member:[^/]+}", self.remove),
             web.put(_IMAGE + "/tags/{tag:[^/]+}", self.add_tag),
             web.delete(_IMAGE + "/tags/{tag:[^/]+}", self.remove_tag),
@@ -36,8 +36,10 @@ class SharingV2:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        found = await self.members.of(identity(request), request.match_info["id"])
-        return json_response({"members": [self._present(member) for member in found], "schema": "/v2/schemas/members"})
+        members = await self.members.of(identity(request), request.match_info["id"])
+        return json_response(
+            {"members": [self._present(member) for member in members], "schema": "/v2/schemas/members"}
+        )
 
     async def add(self, request: web.Request) -> web.Response:
         project = self.images.projects.inward(_string(await json_body(request, self.images.limits), "member"))
@@ -48,7 +50,7 @@ class SharingV2:
             self._present(await self.members.show(identity(request), request.match_info["id"], self._member(request)))
         )
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def set_status(self, request: web.Request) -> web.Response:
         status = _string(await json_body(request, self.images.limits), "status")
         member = await self.members.answer(caller(request), request.match_info["id"], self._member(request), status)
         return json_response(self._present(member))

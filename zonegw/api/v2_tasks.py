@@ -47,11 +47,11 @@ class TasksV2:
         self.images.policy.require("tasks_api_access", identity(request))
         query = request.query
         jobs = [job for job in self.imports.tasks(identity(request)) if _matches(job, query)]
-        found, more = page(_sorted(jobs, query), query, self.images.limits.page_images_default, lambda job: job.id)
-        shown = [{name: value for name, value in self._task(job).items() if name not in DETAILS} for job in found]
+        page_jobs, more = page(_sorted(jobs, query), query, self.images.limits.page_images_default, lambda job: job.id)
+        shown = [{name: value for name, value in self._task(job).items() if name not in DETAILS} for job in page_jobs]
         body: dict[str, Any] = {"tasks": shown, "first": "/v2/tasks", "schema": "/v2/schemas/tasks"}
         if more:
-            body["next"] = str(request.rel_url.update_query(marker=found[-1].id))
+            body["next"] = str(request.rel_url.update_query(marker=page_jobs[-1].id))
         return json_response(body)
 
     async def create(self, request: web.Request) -> web.Response:

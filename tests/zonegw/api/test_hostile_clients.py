@@ -113,7 +113,7 @@ async def test_a_client_that_does_not_read_a_list_is_cut_off(tmp_path: Path) -> 
 
 async def test_downloads_wait_beside_other_requests_up_to_a_share_of_the_connections(tmp_path):
     async with running(tmp_path, downloads_max=2, requests_max=1, connections_max=12) as zone:
-        image, places = await zone.create_active(bytes(20 << 20)), zone.gateway.listeners._downloads._places
+        image, places = await zone.create_active(bytes(20 << 20)), zone.gateway.listeners._downloads._slots
         theirs, waiting = await zone.create_active(b"x", user="bob"), []
         with await unread(zone, image["file"]):
             await until(lambda: places.running == 1, "the download to begin")

@@ -133,7 +133,10 @@ class ImagesAdmission(Admission):
         return refusal
 
     def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-        error = Unavailable("too many answers that were not read (limits.answers_max_bytes)", retry_after_s=1)
+        error = Unavailable(
+            "too many responses are waiting for clients to read them (limits.answers_max_bytes); try again later",
+            retry_after_s=1,
+        )
         return answer_to(request, error)
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:

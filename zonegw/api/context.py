@@ -163,7 +163,7 @@ def page(
     if marker := query.get("marker"):
         names = [name(row) for row in rows]
         if marker not in names:
-            raise BadRequest(f"Marker {marker!r:.60} names nothing in this list that you can see")
+            raise BadRequest(f"Marker {marker!r:.60} matches no item of this list that is visible to you")
         rows = rows[names.index(marker) + 1 :]
     return rows[: int(limit)], 0 < int(limit) < len(rows)
 

@@ -92,7 +92,8 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
             yield piece
     except TimeoutError:
         raise BadRequest(
-            f"the upload was discarded: it may pause for {idle_s:g} s, and must send {rate} bytes per second on average"
+            f"the upload was discarded because it was too slow: it may pause for {idle_s:g} s, "
+            f"and must send {rate} bytes per second on average"
         ) from None
 
 

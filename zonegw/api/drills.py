@@ -13,7 +13,7 @@ from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, OutcomeUnkno
 
 # The longest failure reason that the registry accepts.
 FAILURE_CHARS_MAX = 255
-_USAGE = 'the body must be {"backup": "UUID", "failure": null}, or have the reason as "failure"'
+_USAGE = 'the body must be {"backup": "UUID", "failure": null}, with the reason in "failure" if the drill failed'
 
 
 class Registry(Protocol):
@@ -46,7 +46,7 @@ class Drills:
             case _:
                 raise BadRequest(_USAGE)
         if not self.registry.up:
-            raise Degraded("the registry is away, so the drill was not recorded: repeat it later")
+            raise Degraded("the registry is unreachable, so the drill was not recorded: repeat it later")
         try:
             await self.registry.record_drill(backup, failure and failure[:FAILURE_CHARS_MAX])
         except RegistryAway as error:

@@ -49,10 +49,12 @@ def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
     if unit.strip().lower() != "bytes":  # RFC 9110 14.2: ignore units that are not known
         return None
     if "," in text:
-        raise BadRequest("ask for one range at a time")
+        raise BadRequest("multiple byte ranges are not supported: request one range at a time")
     match = RANGE.fullmatch(text.strip())
     if match is None:
-        raise RangeUnsatisfiable(f"{text!r:.60} is no range of bytes: write START-END, START- or -LENGTH", size=size)
+        raise RangeUnsatisfiable(
+            f"{text!r:.60} is not a valid byte range: write START-END, START- or -LENGTH", size=size
+        )
     first = match["first"]
     last = match["last"]
     start = int(first) if first else max(0, size - int(last))
@@ -177,7 +179,7 @@ def _abort_on_error(request: web.Request) -> Iterator[None]:
         if isinstance(error, TimeoutError):
             broken(request, "the client reads its download too slowly: its connection is closed")
         elif not isinstance(error, ConnectionError):
-            broken(request, f"the download was cut off: {str(error) or type(error).__name__}")
+            broken(request, f"the download was aborted: {str(error) or type(error).__name__}")
         if request.transport is not None:
             transports.abort(request.transport)
         raise ConnectionResetError(f"the body could not be completed: {error}") from error
@@ -189,7 +191,7 @@ async def _copy(
     while start < end:
         piece = await file.read(start, min(PIECE_BYTES, limits.data_chunk_bytes, end - start))
         if not piece:
-            raise OSError("the file is shorter than it was")
+            raise OSError("the image's file was truncated during the download")
         await _write(request, response, piece, limits)
         start += len(piece)
 
@@ -204,14 +206,14 @@ async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, en
         while start < end:
             await _wait_for_turn()
             if transport.is_closing():
-                raise ConnectionResetError("the client is gone")
+                raise ConnectionResetError("the client has disconnected")
             try:
                 sent = await file.use(partial(_send_piece, socket, start, min(SENDFILE_BYTES, end - start)))
             except BlockingIOError:
                 await _wait_until_writable(transport, socket, limits)
                 continue
             if sent == 0:
-                raise OSError("the file is shorter than it was")
+                raise OSError("the image's file was truncated during the download")
             start += sent
     finally:
         # The stuck call keeps the socket open, so the client would not notice that the transport is closed.

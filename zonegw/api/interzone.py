@@ -67,7 +67,7 @@ def build_interzone_app(
         if zone_end.is_retired(zone_rows()):
             raise ZoneRetired(zone)
         if request[CALLER] in zone_end.retired_zones(zone_rows()):
-            raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
+            raise Forbidden(f"zone {request[CALLER]} is retired: its gateways may not read or upload image data")
         return await handler(request)
 
     app = Admission("interzone", answers).application(in_turn, _gateways_only, _errors_as_text, no_retired_zone)
@@ -146,7 +146,7 @@ class InterzoneHandlers:
         key = request.match_info["key"]
         data = await self._reader.for_zone(key) if keys.is_valid(key) else None
         if data is None:
-            raise web.HTTPNotFound(text="no such data here")
+            raise web.HTTPNotFound(text="this zone has no image data under this key")
         return data
 
     async def read(self, request: web.Request) -> web.StreamResponse:
@@ -251,11 +251,11 @@ class InterzoneHandlers:
                 await self._bandwidth.take(link_bytes(piece), urgent=lambda: True)
                 yield piece
         except TimeoutError:
-            raise DataUnavailable("the data came too slowly; nothing was kept") from None
+            raise DataUnavailable("the remote upload was discarded because its data arrived too slowly") from None
 
 
 def _key(request: web.Request) -> str:
     key = request.match_info["key"]
     if not is_key(key):
-        raise web.HTTPNotFound(text="no such data here")
+        raise web.HTTPNotFound(text="this zone has no image data under this key")
     return key

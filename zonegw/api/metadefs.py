@@ -90,7 +90,7 @@ class MetadefsV2:
         key = query.get("sort_key", "created_at")
         direction = query.get("sort_dir", "desc")
         if key not in SORT_KEYS or direction not in ("asc", "desc"):
-            raise BadRequest(f"namespaces are sorted by {', '.join(SORT_KEYS)}, asc or desc")
+            raise BadRequest(f"sort_key must be one of {', '.join(SORT_KEYS)}, and sort_dir must be asc or desc")
         if query.get("visibility") not in (None, "", "public", "private"):
             raise BadRequest("visibility must be public or private")
         namespaces = [metadef for metadef in await self.metadefs.visible(who) if _matches(metadef, query)]
@@ -221,7 +221,7 @@ class MetadefsV2:
 
     async def add_tag(self, request: web.Request) -> web.Response:
         if request.match_info["part"] != "tags":
-            raise BadRequest("only tags are added by their name alone: leave it out of the path")
+            raise BadRequest("to add an object or a property, put its name into the body, not into the path")
         return await self._add(request, "tags", {"name": request.match_info["name"]})
 
     async def _add(self, request: web.Request, part: str, new: Document) -> web.Response:

@@ -32,7 +32,7 @@ def answer_to(request: web.Request, error: Exception) -> web.Response:
         return _refusal(request, BadRequest("the body is nested too deeply"))
     logger.error("%s %s failed (%s)", request.method, request.path, request_id(request), exc_info=error)
     note(request, reason=f"{type(error).__name__}: {error}")
-    return _text_response(request, 500, "The gateway failed to answer; its log has the reason.")
+    return _text_response(request, 500, "The gateway failed to process the request; its log has the reason.")
 
 
 def _refusal(request: web.Request, error: GatewayError) -> web.Response:

@@ -153,7 +153,7 @@ class ImagesV1:
     ) -> Image:
         image = await self.data.upload(upload, body, on_admitted, client_tokens(request))
         if image is None:
-            raise OutcomeUnknown("the image got these data, and was deleted before this answer")
+            raise OutcomeUnknown("the upload completed, but the image was deleted before the gateway could respond")
         return image
 
     async def delete(self, request: web.Request) -> web.StreamResponse:

@@ -129,5 +129,5 @@ def _sorted(jobs: list[Job], query: Any) -> list[Job]:
     key = query.get("sort_key", "created_at")
     direction = query.get("sort_dir", "desc")
     if key not in SORTS or direction not in ("asc", "desc"):
-        raise BadRequest(f"tasks are sorted by {', '.join(SORTS)}, asc or desc")
+        raise BadRequest(f"sort_key must be one of {', '.join(SORTS)}, and sort_dir must be asc or desc")
     return sorted(jobs, key=lambda job: (SORTS[key](job), job.id), reverse=direction == "desc")

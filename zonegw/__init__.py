@@ -1,4 +1,4 @@
-"""Zone gateway: serves the Images API of one zone, also while the registry is away.
+"""The zone gateway, which serves one zone's Images API, even while the registry is unreachable.
 
 docs/architecture.md describes its packages, and how requests pass through them.
 """

@@ -1,8 +1,8 @@
-"""Background tasks: each is started again after it failed, so that no single fault ends the gateway.
+"""Supervision of background tasks: a failed task is restarted, so that no single fault stops the gateway.
 
-A task sets aside the row that it can't process (`database.quarantine`) and goes on. What still ends it is logged and
-shown in the status, and it begins anew after a growing delay. Only a failure of the metadata store or of memory stops
-the process.
+A task quarantines a row that it can't process (`database.quarantine`) and continues. Any other error is logged and
+shown in the status, and the task is restarted with backoff. Only a failure of the metadata store or a lack of memory
+stops the process.
 """
 
 import asyncio
@@ -21,7 +21,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Failure:
-    """The last failure of a task, and how often it failed in a row. `until` is when it counts as healthy again."""
+    """A background task's latest error, and its number of consecutive failures. At the monotonic time `until`, the task
+    counts as healthy again.
+    """
 
     error: str
     count: int
@@ -29,7 +31,7 @@ class Failure:
 
 
 class Background:
-    """Runs the tasks of one gateway."""
+    """Runs a gateway's background tasks, restarts them when they fail, and records their failures."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -37,7 +39,9 @@ class Background:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self, tasks: Mapping[str, Run], on_fatal: Callable[[BaseException | None], None]) -> None:
-        """Start the tasks; `on_fatal` gets the error after which the process must stop."""
+        """Start the background tasks. If a task has an error that must stop the process, `on_fatal` is called with that
+        error.
+        """
         for name, run in tasks.items():
             task = asyncio.create_task(self.keep(name, run), name=name)
             task.add_done_callback(lambda done: None if done.cancelled() else on_fatal(done.exception()))
@@ -52,11 +56,13 @@ class Background:
             task.cancel()
 
     async def ended(self) -> None:
-        """Wait for the end of the cancelled tasks."""
+        """Wait until all tasks have ended, after `cancel`."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def keep(self, name: str, run: Run) -> None:
-        """Run a task for ever. Raises only what `is_fatal`."""
+        """Run a task, and restart it with backoff whenever it fails or returns. Runs until cancelled, or until the task
+        raises a fatal error (see `is_fatal`).
+        """
         backoff = Backoff(self._limits.task_restart_min_s, self._limits.task_restart_max_s)
         while True:
             try:
@@ -66,7 +72,7 @@ class Background:
                 if is_fatal(raised):
                     raise
                 if (task := asyncio.current_task()) is not None and task.cancelling():
-                    raise asyncio.CancelledError from raised  # its cleaning up failed
+                    raise asyncio.CancelledError from raised  # the task's cleanup failed
                 error = raised
             if self.failure(name) is None:
                 backoff.reset()
@@ -86,11 +92,11 @@ class Background:
         self._failures[name] = Failure(text, count, time.monotonic() + delay_s + self._limits.task_restart_max_s)
 
     def failure(self, name: str) -> Failure | None:
-        """The task's last failure, unless it has run for `task_restart_max_s` since."""
+        """Return a task's latest failure, or None if it never failed or has since run for `task_restart_max_s`."""
         found = self._failures.get(name)
         return found if found is not None and time.monotonic() < found.until else None
 
     def failures(self) -> dict[str, str]:
-        """What the status shows, by task."""
+        """Return a description of each recent task failure, by task name, for the gateway's status."""
         found = {name: self.failure(name) for name in self._failures}
         return {name: f"failed {one.count} times: {one.error}" for name, one in found.items() if one is not None}

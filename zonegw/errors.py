@@ -1,4 +1,4 @@
-"""Errors of a zone gateway. `zonegw.api.refusals` turns each GatewayError into an HTTP answer.
+"""Errors of a zone gateway. `zonegw.api.refusals` turns each GatewayError into an HTTP response.
 
 GatewayError
  +- BadRequest 400 · Unauthenticated 401 · Forbidden 403 · NotFound 404 · Conflict 409
@@ -6,13 +6,13 @@ GatewayError
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
  |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
  |                                +- LeaseLost: the group has given up an upload of this gateway
- |                                +- DiskDamaged: other gateways of the group have a row that is damaged here
- |                                +- ZoneRetired: this zone has ended
+ |                                +- DiskDamaged: other gateways of the group have a row that is corrupt here
+ |                                +- ZoneRetired: this zone is retired
  |                                +- DataUnavailable: a store or another zone can't be reached
- |                                    +- StoreAway: a store of this zone is missing or silent
+ |                                    +- StoreAway: a store of this zone is missing or unresponsive
  |                                    +- GatewaysAway: other gateways of the group can't be reached
  |                                    +- ZoneDown: no gateway of the zone can be reached
- |                                        +- ZoneAway: the zone does not answer
+ |                                        +- ZoneAway: the zone does not respond
  +- StorageFull 507
  +- OutcomeUnknown 504 (indefinite)
 ConfigError: the configuration is invalid; raised at start only.
@@ -25,17 +25,19 @@ from raftreg.service.settings import ConfigError as ConfigError
 
 
 def _described(cause: BaseException) -> str:
-    """The cause, after the address that could not be reached, if that is known."""
+    """Describe an exception for operators, prefixed with the unreachable host and port if the exception has them."""
     host = getattr(cause, "host", None)
     port = getattr(cause, "port", None)
     return f"{host}:{port}: {cause_of(cause)}" if host and port else cause_of(cause)
 
 
 class GatewayError(Exception):
-    """A refused request. `definite` errors guarantee that nothing was changed.
+    """The base class of the errors with which a gateway fails a request. `definite` errors guarantee that nothing was
+    changed.
 
-    Clients see `message`. `cause` may name addresses, files and answers of other services: it is for operators, and the
-    text of the error has both."""
+    Clients see `message`. `cause` is for operators, and may contain addresses, files and other services' responses.
+    `str(error)` includes both.
+    """
 
     code = "error"
     http_status = 500
@@ -66,7 +68,7 @@ class Unauthenticated(GatewayError):
 
 
 class Forbidden(GatewayError):
-    """The client may see the image but not do this with it."""
+    """The client is not allowed to perform this action."""
 
     code = "forbidden"
     http_status = 403
@@ -87,11 +89,13 @@ class Conflict(GatewayError):
 
 
 class CopyNotNeeded(Conflict):
-    """The store has the image, or is getting it from another gateway of the group."""
+    """No copy is needed, because the data store already has the image, or another gateway of the group is copying
+    it.
+    """
 
 
 class BodyTooLarge(GatewayError):
-    """The body is larger than its limit."""
+    """The request's body exceeds a size limit."""
 
     code = "body_too_large"
     http_status = 413
@@ -133,7 +137,7 @@ class Unavailable(GatewayError):
 
 
 class Degraded(Unavailable):
-    """The request needs the registry, and the uplink is down."""
+    """The request needs the registry, which is unreachable."""
 
     code = "degraded"
 
@@ -151,11 +155,13 @@ class NoQuorum(Unavailable):
 
 
 class UnknownStep(Unavailable):
-    """The leader of the group has an earlier release, which lacks this step."""
+    """The group's leader runs an earlier release, which doesn't support the requested transfer step."""
 
 
 class LeaseLost(Unavailable):
-    """The leader has taken an upload or import from this gateway, because it was silent for too long."""
+    """The group's leader has revoked this gateway's lease on an upload or import, because the gateway did not renew it
+    in time.
+    """
 
     code = "lease_lost"
 
@@ -166,7 +172,7 @@ class LeaseLost(Unavailable):
 class DiskDamaged(Unavailable):
     """A row is corrupt on this gateway's disk. The other gateways of its group have the row."""
 
-    definite = False  # the row may be read for the answer to a write
+    definite = False  # the row may have been read for the response to a completed write
 
     def __init__(self, table: str) -> None:
         advice = f"a row of the table {table}; move data_dir away, and run `zonegw rejoin`"
@@ -193,7 +199,9 @@ class StoreAway(DataUnavailable):
 
 
 class GatewaysAway(DataUnavailable):
-    """Other gateways of this zone's group have the data, or must take a copy, and can't now. They may be restarting."""
+    """Other gateways of this zone's group, which have the data or must store a copy, are unavailable. They may be
+    restarting.
+    """
 
 
 class ZoneDown(DataUnavailable):
@@ -201,7 +209,7 @@ class ZoneDown(DataUnavailable):
 
 
 class ZoneAway(ZoneDown):
-    """The zone did not respond in time. Another zone with a copy is tried before this one is asked again."""
+    """Another zone did not respond in time. Other zones with a copy of the data are tried before it is retried."""
 
 
 class StorageFull(GatewayError):
@@ -220,19 +228,21 @@ class OutcomeUnknown(GatewayError):
 
 
 class RegistryAway(Exception):
-    """The registry did not answer or can't serve now. The request may have been applied, and can be repeated."""
+    """The registry is unreachable or temporarily unavailable. The request may have been applied, and can be retried."""
 
 
 class RegistryFull(RegistryAway):
-    """The registry has no room: now it takes only what frees some."""
+    """The registry is out of space, and accepts only writes that free space."""
 
 
 class AnswerUnreadable(RegistryAway):
-    """The registry answered, but not in a form that this gateway understands."""
+    """The registry sent a response that this gateway can't parse."""
 
 
 class RegistryRefused(Exception):
-    """The registry refused a request with the error `code`. A `malformed` request is refused in any state."""
+    """The registry refused a request with the error `code`. `malformed` means that the request is invalid whatever the
+    registry's state.
+    """
 
     def __init__(self, code: str, message: str, *, malformed: bool = False) -> None:
         super().__init__(f"{code}: {message}")

@@ -1,4 +1,6 @@
-"""A queue for a limited number of places that is fair between projects. Load waits here; it is not refused."""
+"""A concurrency limit that shares its slots fairly between projects. Excess work waits, and is refused only if the
+queue is full too.
+"""
 
 import asyncio
 from collections import Counter, OrderedDict
@@ -13,18 +15,21 @@ from raftreg.listeners.metrics import readings
 from raftreg.listeners.shares import Shares
 from zonegw.errors import Unavailable
 
-# Waiters in one queue. One project may have half of them, which is several times a night of backups.
+# The most waiters in one queue. One project may have half of them, which is several times its nightly backups.
 WAITING_MAX = 4096
-# The project whose request this task serves, or has started it; None for the gateway's own work.
+# The project whose request this task serves or was started by; None for the gateway's own work.
 PROJECT: ContextVar[str | None] = ContextVar("project", default=None)
 _QUEUES: WeakSet["FairQueue"] = WeakSet()
 
 
 class FairQueue:
-    """`places` for work that `what` names in the plural, such as "uploads (limits.uploads_max)".
+    """A semaphore with `places` slots, which projects share fairly.
 
-    A project leaves as many places free as it holds, so alone it gets half of them, and its long transfers never keep
-    another project waiting. Free places go to the waiting projects in turn, and within a project in order of arrival.
+    `what` names the work in errors and metrics, in the plural, such as "uploads (limits.uploads_max)".
+
+    A project must leave as many slots free as it holds. So a single project gets half of them, and its long transfers
+    never keep another project waiting. Free slots go to the waiting projects round-robin, and within a project in order
+    of arrival.
     """
 
     def __init__(self, places: int, what: str) -> None:
@@ -33,21 +38,28 @@ class FairQueue:
         _QUEUES.add(self)
         self._places = Shares(places)
         self._room = Shares(WAITING_MAX)
-        # The project that is next comes first.
+        # The waiters of each project. The project that is served next comes first.
         self._lines: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
 
     def place(self, project: str | None) -> AbstractAsyncContextManager[None]:
-        """Wait for a place, and hold it during the block. Raises Unavailable at once if too many wait already."""
+        """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable
+        at once if the queue is full.
+        """
         return _Place(self, project or "")
 
     def take_if_free(self, project: str) -> bool:
-        """`take` without waiting. If a place is free for the project, none of its requests is waiting."""
+        """Take a slot if the project can have one without waiting, and return whether it did.
+
+        This never overtakes a waiter: if a slot is free for the project, none of its requests is waiting.
+        """
         is_taken = self._places.take_if_free(project)
         self.running += is_taken
         return is_taken
 
     async def take(self, project: str) -> None:
-        """The start of `place`, for a place that outlives a block. The caller must `give_back`."""
+        """Wait for a slot and take it. The caller must release it with `give_back`. Raises Unavailable if the queue is
+        full.
+        """
         if self.take_if_free(project):
             return None
         if not self._room.free_for(project):
@@ -90,7 +102,7 @@ class FairQueue:
 
 
 def waiting_metrics() -> Iterator[Metric]:
-    """Of all queues of this process."""
+    """Yield the gauge `zonegw_waiting`: the number of waiters in this process's fair queues, by kind of work."""
     waiting: Counter[str] = Counter()
     for queue in _QUEUES:
         waiting[queue.what.partition(" (")[0]] += queue.waiting
@@ -98,7 +110,9 @@ def waiting_metrics() -> Iterator[Metric]:
 
 
 class _Place:
-    """Every request has such blocks, and a generator would take three times as long."""
+    """The context manager that holds a slot of a `FairQueue`. It is a class because it is on a hot path, where a
+    generator would take three times as long.
+    """
 
     __slots__ = ("_project", "_queue")
 

@@ -1,4 +1,6 @@
-"""A running gateway: the parts of `zonegw.gateway.role` with their listeners and background tasks."""
+"""The gateway process: starts, reloads and stops the parts of `zonegw.gateway.role`, with their listeners and
+background tasks.
+"""
 
 import asyncio
 import logging
@@ -25,14 +27,14 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 Load = Callable[[], Config | WitnessConfig]
-"""Reads the configuration again. Raises ConfigError."""
+"""A function that reads the configuration file again, and raises ConfigError if it is invalid."""
 
-# Image data, metadata and tokens are for the user of this process only.
+# The umask. Only this process's user may read image data, metadata and tokens.
 PRIVATE = 0o077
 
 
 class Gateway(Role):
-    """The single gateway of a zone; use as `async with`."""
+    """A gateway that serves its zone alone, without a group. `async with` starts and stops it."""
 
     def __init__(self, config: Config) -> None:
         store = open_store(config)
@@ -46,17 +48,17 @@ class Gateway(Role):
 
     @property
     def address(self) -> Address:
-        """Where the Images API listens."""
+        """The host and port at which the Images API listens."""
         return self.listeners.address
 
-    # Start: listeners first, because clients are served whether the registry answers or not.
+    # Start the listeners first, because clients are served whether or not the registry is reachable.
 
     async def __aenter__(self) -> "Gateway":
         listeners = self.listeners
         store = self.store
         zone = self.config.zone
         async with stopped_on_failure(self.__aexit__):
-            await store.durable()  # what was recovered at the start
+            await store.durable()  # commit what startup has recovered
             await listeners.start(
                 self.status,
                 images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
@@ -81,7 +83,10 @@ class Gateway(Role):
         await self.machine.close()
 
     async def _let_uploads_end(self) -> None:
-        """A listener that shuts down reads no more, so it stays open for them."""
+        """Wait up to `limits.shutdown_grace_s` for running uploads to finish.
+
+        This comes before the listeners stop, because a stopping listener reads no more request bodies.
+        """
         clock = asyncio.get_running_loop().time
         places = self.machine.blobs.transfers.places
         end = clock() + self.config.limits.shutdown_grace_s
@@ -89,13 +94,15 @@ class Gateway(Role):
             await asyncio.sleep(0.05)
 
     def _fail(self, error: BaseException | None) -> None:
-        """The metadata store or memory failed: stop the process."""
+        """Make the process stop after a fatal error: a failure of the metadata store, or a lack of memory."""
         if not self.failed.done():
             self.failed.set_exception(error or RuntimeError("a background task ended"))
 
 
 async def serve(config: Config | WitnessConfig, load: Load | None = None) -> None:
-    """Run until SIGTERM or SIGINT, until a part fails, or until this peer is removed from its group."""
+    """Run a gateway or witness until SIGTERM or SIGINT, a fatal error, or its removal from its group. On SIGHUP, a
+    gateway calls `load` to reload its settings.
+    """
     os.umask(PRIVATE)
     raise_open_files_limit()
     stop = asyncio.Event()
@@ -124,7 +131,9 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
 
 
 async def _reload_when(asked: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
-    """Never returns, whatever is in the files."""
+    """Reload the settings whenever SIGHUP sets the event `asked`, and log the result. Runs until cancelled, even if the
+    files are invalid.
+    """
     while await asked.wait():
         asked.clear()
         try:
@@ -139,7 +148,11 @@ async def _reload_when(asked: asyncio.Event, running: Gateway | GroupGateway | W
 
 
 async def _reload(running: Gateway | GroupGateway | Witness, load: Load) -> str:
-    """Returns what was read. Tokens need nothing: each request notices a change of their file."""
+    """Reload the certificates and, for a gateway, the policy and property protections. Return a description of what was
+    reloaded, for the log.
+
+    Static tokens need no reload, because each request notices a change of their file.
+    """
     if not isinstance(running, Gateway):
         running.replica.holder.reload()
     if isinstance(running, Witness):
@@ -157,7 +170,9 @@ async def _reload(running: Gateway | GroupGateway | Witness, load: Load) -> str:
 
 
 def process_name(config: Config | WitnessConfig) -> str:
-    """The name in each line of the log. In a group it is that of the peer: its gateways share the other one."""
+    """Return the name that identifies this process in log lines. In a group it is the peer's name, because all gateways
+    there share `config.gateway`.
+    """
     if isinstance(config, Config) and config.group is None:
         return config.gateway
     assert config.group is not None

@@ -78,7 +78,7 @@ _GAUGES = {
     "group_scrub_pass_age_seconds": "Time since all rows of this peer's database were last verified; NaN: not yet",
     "copies_missing": "Files of image data that are on fewer gateways than group.copies; NaN until counted",
 }
-# With their label.
+# Gauges with a label: name -> (label, help).
 _LABELLED = {
     "state": ("state", "1 for the state of this gateway, 0 for the others"),
     "error": ("part", "1 for each component that has an error in the status"),
@@ -98,15 +98,15 @@ TRANSFERS = frozenset(
         "PUT /v1/images/{id}",
     }
 )
-"""Routes that may carry image data."""
+"""The routes of the Images API whose requests or responses may carry image data."""
 FETCH_ZONES_MAX = 100
-"""Zones with a time series of their own for failed fetches. The others are counted together."""
+"""The maximum number of zones that get their own time series for failed fetches. The others are counted together."""
 # The program's name at the beginning of a User-Agent header.
 _PRODUCT = re.compile(r"[A-Za-z0-9._-]{1,40}")
 
 
 class PeerMetrics:
-    """The metrics of the process and the gauges: all that a witness has."""
+    """The metrics that gateways and witnesses have in common: process metrics and status gauges."""
 
     def __init__(self) -> None:
         self._values: Mapping[str, Any] = {}
@@ -114,7 +114,9 @@ class PeerMetrics:
         self.registry.register(AtScrape(self._gauges))
 
     def render(self, values: Mapping[str, Any]) -> bytes:
-        """The metrics in Prometheus' text format. `values` are the gauges by name; one that is missing is left out."""
+        """Return the metrics in Prometheus' text format. `values` has the gauges' values by name; gauges that it lacks
+        are omitted.
+        """
         self._values = values
         return rendered(self.registry, aliases.METRICS)
 
@@ -129,14 +131,14 @@ class PeerMetrics:
 
 
 class GatewayMetrics(PeerMetrics):
-    """The metrics of one gateway."""
+    """A gateway's metrics, which add requests, commits, drained writes and fetches to `PeerMetrics`."""
 
     def __init__(self) -> None:
         super().__init__()
         own = self.registry
         self._user_agents: set[str] = set()
         self._fetch_zones: set[str] = set()
-        # When the rows were written that the counters below include.
+        # The timestamps of the events that `_count_new` has already counted.
         self._counted_us: set[int] = set()
         self.requests = RequestMetrics("zonegw", TRANSFERS)
         own.register(self.requests)
@@ -173,7 +175,7 @@ class GatewayMetrics(PeerMetrics):
             "Upper bound on writes lost in a registry restore and no longer retained here",
             registry=own,
         )
-        # The first increase of a series that did not exist before can't be seen.
+        # Create the series at zero, because Prometheus can't see the first increase of a new series.
         for verdict in ("acked", "refused"):
             self.drained.labels(verdict)
         for outcome in ("ok", "failed"):
@@ -186,7 +188,7 @@ class GatewayMetrics(PeerMetrics):
         self.v1_requests.labels(_bounded(product[0] if product else "unknown", self._user_agents, programs_max)).inc()
 
     def count_fetch(self, zone: str, received_bytes: int, has_failed: bool) -> None:
-        """Count a fetch that has ended."""
+        """Count a completed or failed fetch of image data from `zone`."""
         self._fetches.labels("failed" if has_failed else "ok").inc()
         self._fetched.inc(received_bytes)
         if has_failed:
@@ -197,7 +199,10 @@ class GatewayMetrics(PeerMetrics):
         return super().render(values)
 
     def _count_new(self, losses: Sequence[Mapping[str, Any]], reoffers: Sequence[Mapping[str, Any]]) -> None:
-        """The status lists only the latest of these events, so their sums alone could fall."""
+        """Add the lost sessions and resent writes that are new since the last scrape to their counters.
+
+        The status lists only the latest of these events, so simply summing them could make a counter decrease.
+        """
         counted = self._counted_us
         self._counted_us = {row["at_us"] for row in (*losses, *reoffers)}
         self._sessions_lost.inc(sum(row["at_us"] not in counted for row in losses))
@@ -206,7 +211,9 @@ class GatewayMetrics(PeerMetrics):
 
 
 def _bounded(label: str, used: set[str], labels_max: int) -> str:
-    """The label, or "other" after `labels_max` different ones."""
+    """Limit a metric's cardinality: record `label` in `used` and return it, or return "other" if `used` already has
+    `labels_max` other labels.
+    """
     if label not in used and len(used) >= labels_max:
         return "other"
     used.add(label)

@@ -1,4 +1,7 @@
-"""Waiting for a part of this zone that is away for a moment. A failed upload costs its client the whole transfer."""
+"""Retries with backoff while a component of this zone is briefly unavailable.
+
+Waiting is better than failing, because a failed upload costs its client the whole transfer.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,7 +16,10 @@ _PAUSE_MAX_S = 1.0
 
 
 async def patiently(attempt: Callable[[], Awaitable[T]], may_pass: Callable[[Exception], bool], max_s: float) -> T:
-    """The result of `attempt`, which is begun again for `max_s` while its error `may_pass`. Raises its last error."""
+    """Call `attempt` and return its result, retrying with backoff for up to `max_s` seconds.
+
+    Only errors for which `may_pass` returns true are retried. Raises the last error.
+    """
     clock = asyncio.get_running_loop().time
     pauses = Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
     end = clock() + max_s

@@ -1,5 +1,8 @@
-"""Subsystems. Each package with background work has one, in its module `subsystem`: it builds the parts of the package,
-and gives their tasks and their status. `zonegw.gateway.role` builds the subsystems in order."""
+"""The base class of the gateway's subsystems.
+
+Each package with background work defines a subsystem in its module `subsystem`. It builds the package's parts, and
+provides their tasks and status. `zonegw.gateway.role` builds the subsystems in order.
+"""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -10,21 +13,25 @@ Problems = dict[str, str | None]
 
 
 class Subsystem:
-    # The fields of `document` that only the leader of a group knows. The other gateways repeat them.
+    # The fields of `document` that only a group's leader knows. The other gateways report the leader's values.
     OF_LEADER: tuple[str, ...] = ()
 
     def tasks(self) -> Tasks:
-        """Background tasks, by the name under which the status shows their failures. None of them returns."""
+        """Return this subsystem's background tasks, by the name under which the status shows their failures. Each runs
+        until cancelled.
+        """
         return {}
 
     def document(self) -> dict[str, Any]:
-        """Fields of the status document."""
+        """Return this subsystem's fields of the gateway's status document."""
         return {}
 
     def problems(self) -> Problems:
-        """What is wrong at this gateway, for the `errors` of the status."""
+        """Return this gateway's problems by component, for the `errors` in its status. None means no problem."""
         return {}
 
     def zone_problems(self) -> Problems:
-        """The same for what only the leader of a group knows. The other gateways repeat it."""
+        """Return the zone-wide problems, by component, that only a group's leader knows. The other gateways report the
+        leader's values.
+        """
         return {}

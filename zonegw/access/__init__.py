@@ -1,1 +1,1 @@
-"""Access rules: who the client is, which images it sees, and what it may do with them. Pure functions."""
+"""Access rules: who the client is, which images it sees, and what it may do with them."""

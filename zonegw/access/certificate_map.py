@@ -1,4 +1,4 @@
-"""Certificate IDs of a zone with a Barbican of its own.
+"""Translation of signing certificates' IDs, for a zone that has its own Barbican.
 
 Each Barbican gives the same certificate another ID. The Images API translates what clients send and get, so that Nova
 and Cinder find an image's certificate in their own zone.

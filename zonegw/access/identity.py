@@ -4,13 +4,13 @@ from dataclasses import dataclass
 
 from zonegw.records import Actor
 
-# Roles that the registry accepts in a command. It only records them.
+# The most roles that the registry accepts in a command's actor. It only records them.
 ACTOR_ROLES_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What a token says beside user, project and roles. Static tokens are in no domain."""
+    """A token's Keystone domains, and whether its project is the admin project. Static tokens have no domains."""
 
     user_domain_id: str | None = None
     project_domain_id: str | None = None
@@ -19,7 +19,7 @@ class Scope:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """The owner of a valid X-Service-Token."""
+    """The identity of the OpenStack service that sent a valid X-Service-Token."""
 
     user: str
     project: str
@@ -29,13 +29,14 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A user in a project. The project owns the images that the user creates.
+    """An authenticated client: a user with roles in a project. The project owns the images that the user creates.
 
-    `recognised`: what the policy's rule `context_is_admin` says, if it is not that of Glance. `service_roles` are those
-    of the service that sent the request for the user; they count for property protections, as in Glance. `scope` and
-    `service` are for the policy. `scope` is None if an earlier release has checked the token.
+    `recognised` is the result of the policy rule `context_is_admin`, or None if that rule is Glance's default.
+    `service_roles` are the roles of the service that sent the request for the user; as in Glance, they count for
+    property protections. `scope` and `service` are inputs of the policy. `scope` is None if an earlier release
+    validated the token.
 
-    Gateways of different releases exchange identities: a new field needs a default, and none may be renamed.
+    Gateways of different releases exchange identities: a new field needs a default, and no field may be renamed.
     """
 
     user: str
@@ -47,7 +48,10 @@ class Identity:
     service: Service | None = None
 
     def __hash__(self) -> int:
-        """Equality covers all fields. A list hashes the identity for each image, and the nested ones are slow."""
+        """Hash only the user, project and roles, although equality covers all fields.
+
+        Listing images hashes the identity once per image, and the nested fields are slow to hash.
+        """
         return hash((self.user, self.project, self.roles))
 
     @property
@@ -56,11 +60,13 @@ class Identity:
 
     @property
     def is_service(self) -> bool:
-        """Whether a service has sent the request, for itself or with its token beside the user's."""
+        """Whether an OpenStack service sent the request, either on its own behalf or with a service token beside the
+        user's token.
+        """
         return bool(self.service_roles) or "service" in self.roles
 
     def actor(self, zone: str, gateway: str, request_id: str | None) -> Actor:
-        """The identity as commands carry it, for audit."""
+        """Return this identity as the `Actor` record that registry commands carry for auditing."""
         return {
             "user": self.user,
             "project": self.project,

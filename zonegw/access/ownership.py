@@ -1,4 +1,4 @@
-"""Who may change an image or a namespace of metadata definitions, whatever the policy allows.
+"""The ownership check for changes to images and metadata definitions, which applies in addition to the policy.
 
 Glance checked the owner in its code for a long time, so its policy files have rules like `"modify_image": ""`.
 """

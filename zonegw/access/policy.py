@@ -1,7 +1,7 @@
-"""What a client may do: Glance's policy, with its rule language, evaluated by oslo.policy.
+"""Authorization by Glance's policy rules, which oslo.policy evaluates.
 
-`visibility` is checked first: a client that may not see an image gets 404 whatever the policy allows. Changes need
-`ownership` too.
+`visibility` is checked first: a client that may not see an image gets 404, whatever the policy allows. Changes must
+also pass the check in `ownership`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,9 +20,9 @@ from zonegw.access.policy_rules import Rules
 from zonegw.errors import Forbidden, NotFound
 from zonegw.records import Access, Visibility
 
-# Decisions in memory: one takes oslo.policy as long as all else of a request.
+# Size of the decision caches. One decision takes oslo.policy as long as the whole rest of a request.
 _DECISIONS_MAX = 20_000
-# Glance asks these rules before that of the action.
+# For these actions, Glance enforces another rule before the action's own.
 _ASKED_FIRST = {
     "delete_image_location": "get_image_location",
     **dict.fromkeys(("add_member", "modify_member", "delete_member"), "get_image"),
@@ -30,10 +30,11 @@ _ASKED_FIRST = {
 
 
 class Policy:
-    """The default rules, replaced by those of `file`, of the files in `directories`, and of `overrides`, in this order.
-    The default for `directories` is `policy.d` beside `file`.
+    """The gateway's policy, which decides whether a client may perform an action.
 
-    Raises ConfigError for rules that can't be read, and warns of other mistakes.
+    The default rules are overridden by `file`, then by the files in `directories` (default: `policy.d` beside `file`),
+    and then by `overrides`. The constructor raises ConfigError for rules that can't be parsed, and warns of other
+    mistakes.
     """
 
     def __init__(
@@ -56,14 +57,14 @@ class Policy:
         self._decide_by_access = lru_cache(maxsize=_DECISIONS_MAX)(self._decided_by_access)
 
     def reload(self, fresh: "Policy") -> None:
-        """Use the rules of `fresh` from now on."""
+        """Replace this policy's rules with those of `fresh`, and clear the cached decisions."""
         self.file, self.directories, self._rules = fresh.file, fresh.directories, fresh._rules
         self.version += 1
         self._decide.cache_clear()
         self._decide_by_access.cache_clear()
 
     def recognise(self, who: Identity) -> Identity:
-        """The identity, as administrator if the rule `context_is_admin` holds for it."""
+        """Return `who` with its administrator status decided by this policy's rule `context_is_admin`."""
         if who.recognised is not None:
             who = replace(who, recognised=None)
         if not self._rules.has_own_admins:
@@ -71,7 +72,7 @@ class Policy:
         return replace(who, recognised=self.allows("context_is_admin", who))
 
     def allows(self, action: str, who: Identity, image: Access | None = None) -> bool:
-        """Whether `who` may do `action`; `image` is the one that the action is about, if any."""
+        """Return whether `who` may perform `action`. `image` is the action's target, if it has one."""
         fields = self._rules.fields(action)
         if image is None or not fields <= policy_values.OF_ACCESS:
             return self._decide(action, who, policy_values.target(fields, action, who, image))

@@ -1,4 +1,4 @@
-"""The rules that hold unless the operator writes others."""
+"""The default policy rules, which apply unless the operator overrides them."""
 
 from collections.abc import Mapping
 
@@ -85,15 +85,20 @@ DEFAULTS: Mapping[str, str] = {
     "stores_info_detail": f"{_ADMIN} or rule:service_api",
     "operate_zone": _ADMIN,
 }
-"""Glance's defaults for the actions that a gateway has. Glance lacks `operate_zone`: status and parked writes in the
-console, and recording drills; and `copy_image_for_clones`: a copy into this zone's Ceph, which Nova asks for with its
-user's token."""
+"""The default rule of each action that a gateway supports.
+
+They are Glance's defaults, plus two actions that Glance lacks. `operate_zone` covers the console's status and parked
+writes, and the drill results, findings and restore leases of `zonegw server`. `copy_image_for_clones` covers a copy
+into this zone's Ceph, which Nova requests with its user's token.
+"""
 
 ONLY_IN_GLANCE: Mapping[str, str] = {
     "set_image_location": _OWN_MEMBER,
     **dict.fromkeys(("get_task", "get_tasks", "add_task", "modify_task"), "rule:default"),
 }
-"""No request to a gateway needs these, but a file may have them and refer to them."""
+"""Glance's default rules for actions that a gateway never checks. Policy files may still define them and refer to
+them.
+"""
 
 _OPEN_BEFORE = (
     "add_image",
@@ -120,10 +125,12 @@ DEPRECATED: Mapping[str, str] = {
     **dict.fromkeys(("get_metadef_namespaces", *_METADEF_READS), "rule:metadef_default"),
     **dict.fromkeys(("cache_image", "cache_list", "cache_delete"), "rule:manage_image_cache"),
 }
-"""Glance's earlier defaults. With `enforce_new_defaults = false`, a client needs only this rule or the new one."""
+"""Glance's deprecated default rules. With `enforce_new_defaults = false`, a client may satisfy either the deprecated
+rule or the new one.
+"""
 
 
 def defaults(*, enforce_new: bool) -> dict[str, str]:
-    """All rules of a policy in which none is written."""
+    """Return all default rules by name. Without `enforce_new`, each also allows what its deprecated rule allows."""
     rules = {**DEFAULTS, **ONLY_IN_GLANCE}
     return rules if enforce_new else rules | {name: f"({rules[name]}) or {old}" for name, old in DEPRECATED.items()}

@@ -1,6 +1,7 @@
-"""Finds the rules that an operator has written, in the places and the order of oslo.policy.
+"""Loads the operator's policy rules, from the same places and in the same order as oslo.policy.
 
-oslo.policy parses the files. They are opened here, since its loader knows no lines and only the locale's encoding.
+oslo.policy parses the files, but they are opened here: its loader reports no line numbers, and supports only the
+locale's encoding.
 """
 
 import os
@@ -18,17 +19,24 @@ from raftreg.service.mistakes import ConfigError, advice, at, warn
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
 
 WORD = "<word>"
-"""The kind of term that stands for a word without a colon. oslo.policy would take "!", which is true under `not`."""
+"""The placeholder kind for a malformed policy term that is a bare word instead of `kind:match`.
+
+oslo.policy would parse such a word as "!" (never), which grants access under `not`.
+"""
 UNREADABLE = f"{WORD}:"
-# A name, at the start of a line or in JSON, and what follows its colon.
+# Matches a rule's name, at the start of a line or within JSON, and the first character after its colon.
 _ENTRY = re.compile(r"""(?:^ *|[{,] *(?=["']))(?:"([^"]+)"|'([^']+)'|([^\s"'#{]+?)(?= *:(?: |$))) *: *(?=(.?))""")
 _WITHOUT_SPACE = re.compile(r"""^(["']?\w+["']?)(?::(?=\S)| *= *)(.*)""", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A rule in a file, or without one in [policy]. No mistake in one that `is_extra` prevents a start: it is from a
-    directory, and earlier releases started without reading those."""
+    """A policy rule that the operator has written, with its file and line. `file` is None for a rule in the table
+    [policy].
+
+    `is_extra` marks a rule from a policy directory. Mistakes in such a rule don't prevent a start, because earlier
+    releases started without reading these directories.
+    """
 
     name: str
     rule: Any
@@ -37,6 +45,7 @@ class Written:
     is_extra: bool = False
 
     def about(self, problem: str) -> str:
+        """Prefix `problem` with the rule's location and name."""
         return at(self.file, self.line, f"{'' if self.file else 'policy.'}{self.name}: {problem}")
 
 
@@ -45,7 +54,9 @@ def directories_beside(file: Path | None) -> list[Path]:
 
 
 def written_rules(file: Path | None, directories: Sequence[Path], overrides: Mapping[str, Any]) -> dict[str, Written]:
-    """The last rule of each name. Raises ConfigError."""
+    """Read the operator's rules from `file`, `directories` and `overrides`, and return them by name. A later definition
+    replaces an earlier one. Raises ConfigError.
+    """
     try:
         found = {} if file is None else _rules_in(_text_of(file), file)
     except OSError as error:
@@ -65,6 +76,9 @@ def written_rules(file: Path | None, directories: Sequence[Path], overrides: Map
 
 
 def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
+    """Read the rules of a file in a policy directory. If it can't be parsed, warn, and make the `known` rules that it
+    names allow nothing.
+    """
     text = ""
     try:
         text = _text_of(file)
@@ -100,7 +114,7 @@ def _rules_in(text: str, file: Path) -> dict[str, Written]:
             written = found[before.name] = replace(before, line=number)
             if before.line is not None:
                 warn(written.about(f"this replaces the rule in line {before.line}: remove one, or join them with `or`"))
-            if entry[4] == "!" and "!!" not in line:  # YAML drops it, so the rule would mean its opposite
+            if entry[4] == "!" and "!!" not in line:  # YAML drops an unquoted "!", so the rule would mean its opposite.
                 warn(written.about('this allows nothing; write "!" in quotes for that, or `not` before a term'))
                 found[before.name] = replace(written, rule=UNREADABLE)
     return found

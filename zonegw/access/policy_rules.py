@@ -1,7 +1,8 @@
-"""Finds the mistakes in the rules of a policy, and keeps them from granting anything.
+"""Detects mistakes in policy rules, and prevents them from granting access.
 
-oslo.policy takes a term that it can't match as false, so `not` before it lets every client in. Here such a term has
-the value that refuses: false, and true under `not`. So has a term about a credential that is unknown for a client.
+A term is one `kind:match` check within a rule. oslo.policy treats a term that can't match as false, so `not` before it
+admits every client. Here such a term fails closed: it is false, but true under `not`. The same applies to a term about
+a credential whose value is unknown for the client.
 """
 
 import ast
@@ -21,27 +22,30 @@ from zonegw.access.policy_files import UNREADABLE, WORD, Written
 from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of
 
 Check = Any
-"""A parsed rule. oslo.policy doesn't export their base class."""
+"""A parsed policy rule or term. oslo.policy doesn't export the base class of its checks."""
 
-# It logs a traceback for each rule that it can't read, which is reported here.
+# oslo.policy logs a traceback for each rule that it can't parse. This module reports those rules itself.
 logging.getLogger("oslo_policy._parser").setLevel(logging.CRITICAL)
 _FIELD = re.compile(r"%\(([^)]*)\)")
 _BARE_WORD = re.compile(r"(?i)(?<!\S)(\(*+)(?!(?:and|or|not|@|!)?\)*(?!\S))([^\s:]+)(?!\S)")
 # oslo.policy adds `system` for tokens of the whole system, which a gateway refuses.
 _KINDS = CREDENTIALS | {"role", "rule", "system"}
 _TRUTHS = ("is_admin", "is_admin_project", "%(protected)s", "%(os_hidden)s")
-# A name that is so much like a known one is a slip of the hand.
+# A name with at least this similarity to a known name is taken for a typo.
 _SLIP = 0.9
 _EXAMPLE = '"role:member and project_id:%(project_id)s"'
 
 
 class Rules:
-    """The default rules with the written ones. Raises ConfigError, and warns of mistakes that allow a start."""
+    """The parsed rules of a policy: the defaults, overridden by the operator's rules.
+
+    The constructor raises ConfigError for fatal mistakes, and warns of the others.
+    """
 
     def __init__(self, written: Mapping[str, Written], *, enforce_new_defaults: bool = True) -> None:
         self._checks = {name: _parsed(rule) for name, rule in defaults(enforce_new=enforce_new_defaults).items()}
         self._errors: list[str] = []
-        # Terms that match nothing, and terms that hardly match what their writer wants.
+        # Broken terms can never match. Suspect terms are valid, but probably don't match what their author intended.
         self._broken: set[str] = set()
         self._suspect: set[str] = set()
         self._checks |= {name: self._read(one) for name, one in written.items()}
@@ -55,7 +59,10 @@ class Rules:
         self.fields = cache(self._fields)
 
     def _check(self, action: str, unknown: frozenset[str]) -> Check:
-        """The rule of an action, with those that it refers to, for a client whose credentials `unknown` are unknown."""
+        """Build the check that oslo.policy evaluates for `action`, with references to other rules expanded.
+
+        Faulty terms, and terms about the credentials named in `unknown`, are replaced so that they grant nothing.
+        """
 
         def closed(check: Check, negated: bool, within: frozenset[str]) -> Check:
             if isinstance(check, oslo.NotCheck):
@@ -76,7 +83,7 @@ class Rules:
         return closed(self._checks[action], False, frozenset({action}))
 
     def _fields(self, action: str) -> frozenset[str]:
-        """The fields of the target that the decision depends on."""
+        """Return the names of the target's fields, such as `owner`, on which the rule for `action` depends."""
         terms = _terms(self.check(action, frozenset()))
         return frozenset(name for term in terms for name in _FIELD.findall(term.match))
 
@@ -122,8 +129,11 @@ class Rules:
                 warn(written.about(f"{term} is always false, as in Glance; the fields of this action are: {known}"))
 
     def _check_reference(self, written: Written, term: Check) -> None:
-        """oslo.policy takes the rule `default` for one that is not defined, and that allows every client. Earlier
-        releases started with these mistakes if they stood under `not`."""
+        """Report a `rule:NAME` term that is undefined or circular.
+
+        For an undefined rule, oslo.policy would use the rule `default`, which allows every client. Under `not`, these
+        mistakes are only warnings, because earlier releases started with them.
+        """
         name = written.name
         if term.match not in self._checks:
             is_error = any(one is term for one in _terms(self._checks[name], under_not=False))
@@ -134,7 +144,9 @@ class Rules:
             self._report(written, f"{term} leads back to this rule: remove it", is_error=is_error)
 
     def _reached(self, name: str, *, under_not: bool) -> set[str]:
-        """The rules that a rule refers to, also through others."""
+        """Return the names of the rules that the rule `name` refers to, directly or indirectly. Negated references
+        count only with `under_not`.
+        """
         found: set[str] = set()
         waiting = [name]
         while waiting:
@@ -145,7 +157,11 @@ class Rules:
         return found
 
     def _check_names(self, written: Mapping[str, Written]) -> None:
-        """A rule with a misspelt name restricts the action that it is meant for, and never widens it."""
+        """Warn of rules that name no action and that no other rule refers to.
+
+        If such a name looks like a misspelt action that still has its default rule, the action requires both rules. So
+        a typo can restrict access, but never widen it.
+        """
         used = {term.match for check in self._checks.values() for term in _terms(check) if term.kind == "rule"}
         for name in sorted(written.keys() - {*used, *DEFAULTS, *ONLY_IN_GLANCE}):
             word = re.sub(r"[- ]", "_", plain(name).strip("\"' ").rpartition(":")[2])
@@ -166,7 +182,9 @@ def _parsed(rule: str) -> Check:
 
 
 def _is_list_of_terms(rule: Any) -> bool:
-    """The oldest form of a rule: a list of alternatives, each a term or a list of terms that must all hold."""
+    """Return whether `rule` has oslo.policy's legacy list form: a list of alternatives, each a term or a list of terms
+    that must all hold.
+    """
     return isinstance(rule, list) and all(
         isinstance(term, str) and (":" in term or term in ("@", "!"))
         for one in rule
@@ -202,7 +220,9 @@ def _better_rule(rule: str) -> str:
 
 
 def _constant(kind: str) -> str | None:
-    """The left side of a term, if that is a string, number or truth value."""
+    """Return the value of a term's left side (`kind`) as a string if it is a literal, such as 'public' or True;
+    otherwise None.
+    """
     try:
         return str(ast.literal_eval(kind))
     except (ValueError, SyntaxError, TypeError):
@@ -210,7 +230,9 @@ def _constant(kind: str) -> str | None:
 
 
 def _why_broken(term: Check) -> str | None:
-    """Why a term can never match, or makes oslo.policy fail."""
+    """Return the reason why a policy term is unsupported, can never match or would crash oslo.policy; None if it is
+    valid.
+    """
     kind = term.kind
     match = term.match
     if kind in ("http", "https"):
@@ -232,7 +254,7 @@ def _why_broken(term: Check) -> str | None:
 
 
 def _meant(term: Check) -> str:
-    """The term that the writer of a valid one probably wanted; "" if it is that one."""
+    """Suggest a correction for a policy term that is valid but probably mistyped. Return "" if the term looks right."""
     kind = term.kind
     match = term.match
     constant = _constant(kind)

@@ -1,4 +1,4 @@
-"""What the rules of the policy compare: the credentials of the client and the fields of the target, as in Glance."""
+"""The values that policy rules compare, as in Glance: the client's credentials and the target's fields."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
@@ -10,10 +10,12 @@ from zonegw.access.visibility import may_see
 from zonegw.records import Access
 
 Target = tuple[tuple[str, str], ...]
-"""Fields by name, as strings: an attribute without a value is "None", a missing one matches nothing."""
+"""The target of a policy check, as (field name, string value) pairs. A null attribute is "None"; an absent field
+matches nothing.
+"""
 
 OF_ACCESS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id", "member"})
-"""The fields that follow from owner, visibility and members. Most policies use no others."""
+"""The target fields that derive from an image's owner, visibility and members. Most policies use no other fields."""
 _RENAMED = {"id": "uuid", "image_id": "uuid", "project_id": "owner", "tenant": "owner"}
 ATTRIBUTES = OF_ACCESS | {
     "id",
@@ -38,12 +40,17 @@ ATTRIBUTES = OF_ACCESS | {
     "number",
     "home_zone",
 }
-"""The fields of an image beside its custom properties. Glance lacks `tenant` and the last three."""
+"""The image fields that policy rules can use, apart from custom properties. Glance lacks `tenant`, `uuid`, `number` and
+`home_zone`.
+"""
 _WITHOUT_TARGET = ("tasks_api_access", "stores_info_detail", "cache_list", "cache_clean", "cache_prune")
 
 
 def credentials(who: Identity) -> dict[str, Any]:
-    """The policy values of oslo.context, without those that are unknown since an earlier release checked the token."""
+    """Return the client's credentials for policy checks, under the names that oslo.context uses.
+
+    Values that are unknown, because an earlier release validated the token, are omitted.
+    """
     service = who.service
     found = {
         "user_id": who.user,
@@ -71,7 +78,9 @@ CREDENTIALS = frozenset(credentials(Identity("", "", frozenset(), scope=Scope())
 
 
 def fields_of(action: str) -> frozenset[str] | None:
-    """The only fields that the target of an action has; None if it can be a stored image."""
+    """Return the fields to which the policy target of `action` is limited, or None if the target can be a whole stored
+    image.
+    """
     if action in _WITHOUT_TARGET:
         return frozenset()
     if action == "get_images":
@@ -82,7 +91,9 @@ def fields_of(action: str) -> frozenset[str] | None:
 
 
 def target(names: Iterable[str], action: str, who: Identity, image: Access | None) -> Target:
-    """Those of the fields that the target has."""
+    """Build the target of a policy check from `image`, or from the client if there is no image. It contains the fields
+    in `names` that exist for `action`.
+    """
     found = _of_client(action, who) if image is None else _of_image(names, who, image)
     only = fields_of(action)
     return tuple((name, str(found[name])) for name in names if name in found and (only is None or name in only))

@@ -1,4 +1,4 @@
-"""Project IDs of a zone with a Keystone of its own.
+"""Translation of project IDs, for a zone that has its own Keystone.
 
 Use cases, policy and catalogue know a project by its ID in the catalogue. The Images API translates what clients send
 and get, so that they see the IDs of their Keystone.
@@ -13,22 +13,24 @@ _Owned = TypeVar("_Owned", bound=Mapping[str, Any])
 
 
 class ProjectMap(IdMap):
-    """Translates project IDs, and the field `owner`."""
+    """Translates project IDs, including the field `owner`, between this zone's Keystone and the catalogue."""
 
     def has(self, project: str) -> bool:
-        """Whether a line names this ID of the catalogue."""
+        """Return whether a local project is mapped to the catalogue's project ID `project`."""
         return project in self._outward
 
     def taken(self, fields: _Owned) -> _Owned:
-        """What a client has sent, unchecked, with the catalogue's ID as `owner`."""
+        """Translate `owner` in a client's unvalidated fields to the catalogue's project ID."""
         return _with_owner(fields, self._inward)
 
     def shown(self, fields: _Owned) -> _Owned:
-        """With the local ID as `owner`. It is the same object if that changes nothing."""
+        """Translate `owner` to this zone's project ID, for a response. Return the same object if the owner is not
+        mapped.
+        """
         return _with_owner(fields, self._outward) if self._outward else fields
 
     def query(self, pairs: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """The parameters of a list, with the catalogue's ID as `owner`."""
+        """Translate `owner` in a client's list filters to the catalogue's project ID."""
         return [(name, self.inward(value) if name == "owner" else value) for name, value in pairs]
 
 

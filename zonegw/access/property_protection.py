@@ -27,7 +27,9 @@ class _Protection:
 
 
 class PropertyProtections:
-    """The protections in their configured order. Raises ConfigError if `rows` is invalid."""
+    """Decides which roles may access which custom properties, according to the [[property_protections]] tables in
+    `rows`. The constructor raises ConfigError if they are invalid.
+    """
 
     def __init__(self, rows: Any = ()) -> None:
         if not isinstance(rows, list | tuple):
@@ -43,12 +45,12 @@ class PropertyProtections:
             self._protections.append(protection)
 
     def reload(self, fresh: "PropertyProtections") -> None:
-        """Use the protections of `fresh` from now on."""
+        """Replace these protections with those of `fresh`, after the configuration was reloaded."""
         self._protections = fresh._protections
         self.version += 1
 
     def allows(self, operation: str, who: Identity, name: str) -> bool:
-        """Whether `who` may do `operation`, one of OPERATIONS, on the property `name`."""
+        """Return whether `who` may perform `operation` (create, read, update or delete) on the property `name`."""
         if not self._protections:
             return True
         found = next((one for one in self._protections if one.pattern.search(name)), None)
@@ -57,29 +59,30 @@ class PropertyProtections:
         return _has(who, found.roles[operation])
 
     def readable(self, who: Identity, properties: dict[str, str]) -> dict[str, str]:
-        """The properties that `who` may read: the same object, if these are all."""
+        """Return the properties that `who` may read. If none is hidden, the result is `properties` itself."""
         if not self._protections:
             return properties
         found = {name: value for name, value in properties.items() if self.allows("read", who, name)}
         return properties if len(found) == len(properties) else found
 
     def reads_all(self, who: Identity) -> bool:
-        """Whether no property can be hidden from `who`."""
+        """Return whether `who` is certain to be allowed to read every property, whatever its name."""
         return not self._protections or (
             any(one.pattern.pattern == ".*" for one in self._protections)
             and all(_has(who, one.roles["read"]) for one in self._protections)
         )
 
     def hidden_from(self, who: Identity) -> list[str]:
-        """The patterns of the properties that other roles may read, and `who` may not."""
+        """Return the name patterns of the properties that other roles may read, but `who` may not."""
         read = ((one.pattern.pattern, one.roles["read"]) for one in self._protections)
         return [pattern for pattern, roles in read if roles and NOBODY not in roles and not _has(who, roles)]
 
     def refused(self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]) -> str:
-        """The first property that `who` may not write or remove; "" if all are allowed.
+        """Return the name of the first property that `who` may not write or remove, or "" if all changes are allowed.
 
-        `present` are the names of the image's properties: writing one of these is an update, any other a creation. A
-        name that `who` may not read needs the rights to both, so that the answer does not tell whether it exists.
+        `present` names the image's existing properties: writing one of them is an update, and writing any other is a
+        creation. A property that `who` may not read needs both rights, so that the response doesn't reveal whether it
+        exists.
         """
         if not self._protections:
             return ""

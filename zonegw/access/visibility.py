@@ -1,4 +1,4 @@
-"""Which images an identity may see. What it may do with them is decided by `policy` and `ownership`."""
+"""The rules for which images a client may see. `policy` and `ownership` decide what it may do with them."""
 
 from zonegw.access.identity import Identity
 from zonegw.records import Access, MemberStatus
@@ -7,8 +7,11 @@ MEMBER_STATUSES: tuple[MemberStatus, ...] = ("pending", "accepted", "rejected")
 
 
 def may_see(who: Identity, image: Access) -> bool:
-    """Whether `who` may see the image: as its owner, an administrator or a member in any status; a public or community
-    image is visible to all, and so is a shared one that had no owner in Glance."""
+    """Return whether `who` may see the image.
+
+    Its owner and administrators may, and so may the members of a shared image, in any status. Every client may see
+    public and community images, and shared images that had no owner in Glance.
+    """
     return (
         image["owner"] == who.project
         or image["visibility"] in ("public", "community")
@@ -19,5 +22,7 @@ def may_see(who: Identity, image: Access) -> bool:
 
 
 def is_shared_with(image: Access, project: str) -> bool:
-    """Whether the image is shared with the project. Members have no effect while the visibility is another one."""
+    """Return whether the image is shared with `project`. Members count only while the image's visibility is
+    `shared`.
+    """
     return image["visibility"] == "shared" and project in image["members"]

@@ -1,1 +1,1 @@
-"""zonegw.toml: a module for each table, and every limit."""
+"""The gateway's settings in zonegw.toml, with one module for each of the larger tables."""

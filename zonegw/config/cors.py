@@ -21,12 +21,14 @@ Origin = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class CorsRules:
-    """Cross-origin resource sharing. Horizon needs it to send image data directly."""
+    """Settings for cross-origin resource sharing (CORS), which Horizon needs to upload image data directly from the
+    browser.
+    """
 
     allowed_origin: tuple[Origin, ...] = ()
     """Origins of the web pages that may use the API; "*" allows all. Empty: none."""
     allow_credentials: bool = True
-    """Whether a page may send a browser's cookies and certificates."""
+    """Whether a web page may send the browser's cookies and client certificates."""
     expose_headers: tuple[str, ...] = (
         "Content-MD5",
         "Location",
@@ -35,11 +37,11 @@ class CorsRules:
         "Retry-After",
         "X-OpenStack-Request-ID",
     )
-    """Headers of responses that a page may read."""
+    """Response headers that a web page may read."""
     max_age: int = 3600
-    """Seconds for which a browser remembers what a page may do."""
+    """Seconds for which a browser may cache the response to a preflight request."""
     allow_methods: tuple[str, ...] = ("GET", "PUT", "POST", "DELETE", "PATCH")
-    """Methods that a page may use."""
+    """HTTP methods that a web page may use."""
     allow_headers: tuple[str, ...] = (
         "Accept-Encoding",
         "Content-MD5",
@@ -49,7 +51,7 @@ class CorsRules:
         "X-OpenStack-Image-Size",
         "X-OpenStack-Request-ID",
     )
-    """Headers that a page may send, in addition to those that browsers always allow."""
+    """Request headers that a web page may send, in addition to those that browsers always allow."""
 
     def __post_init__(self) -> None:
         for origin in self.allowed_origin:

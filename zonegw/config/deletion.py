@@ -9,15 +9,16 @@ from raftreg.service.settings import AmountOrZero, CountOrZero
 
 @dataclass(frozen=True, slots=True)
 class DeletionRules:
-    """How long an operator can undelete."""
+    """Settings for retaining the data of deleted images, so that an operator can undelete them."""
 
     delay_h: AmountOrZero = 0
     """Retention period for the data of a deleted image, in hours of the gateway's running time; 0: they are deleted at
     once."""
     strangers_delay_h: AmountOrZero = 24
-    """Retention period, in hours, if the image was not deleted by an operator, or by a gateway of this zone or of the
-    image's home zone. It also applies if a resync doesn't show who deleted the image. It gives operators time to react
-    before a stolen certificate or a wrong registry destroys data."""
+    """Retention period, in hours, for the data of an image that was deleted by anyone other than an operator, this zone
+    or the image's home zone. It also applies if a resync doesn't show who deleted the image. It gives operators time to
+    react before a stolen certificate or a wrong registry destroys data.
+    """
     kept_max_bytes: CountOrZero = 0
     """Space in this zone for one project's deleted images that replication rules retain. Beyond it, the project's new
     images are not copied here. 0: the project's quota for each day of the rule's retention period and for two more

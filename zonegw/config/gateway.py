@@ -1,4 +1,6 @@
-"""The configuration of a gateway: `zonegw.toml`. `raftreg.service.settings` says how the declarations are read."""
+"""A gateway's configuration file, `zonegw.toml`. `raftreg.service.settings` explains how these declarations are
+parsed.
+"""
 
 from __future__ import annotations
 
@@ -56,15 +58,18 @@ from zonegw.config.scrub import ScrubRules
 from zonegw.config.stores import RbdConfig, StoreName, Stores
 from zonegw.config.tenants import query_bytes
 
-# The registry accepts no longer project IDs.
+# The registry refuses project IDs that are longer.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
 _FIND_ID = "`openstack project show NAME -f value -c id` prints it"
 Format = Annotated[str, Meta(pattern=r"\A[!-~]{1,64}\Z", description="the name of a format, without spaces")]
 Endpoint = Annotated[str, Meta(pattern="://", description='a URL, for example "https://HOST:PORT"')]
 _HOST = r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?|\[[0-9A-Fa-f:.]+\]"
 INTERZONE_URL = re.compile(rf"https://(?:{_HOST})(?::\d{{1,5}})?/?", re.ASCII)
-"""Where a gateway may be reached by other zones. With another scheme, a user, a path or a query, one zone could have
-the gateways of all others send requests of its choice, also without TLS."""
+"""The allowed form of a gateway's URL for other zones: `https://HOST:PORT`.
+
+If another scheme, a user, a path or a query were allowed, one zone could make all other gateways send requests of its
+choice, even without TLS.
+"""
 
 
 def _policy(value: Any, _key: str, base: Path) -> Policy:
@@ -86,7 +91,9 @@ def _policy(value: Any, _key: str, base: Path) -> Policy:
 
 
 def _warn_of_unused_policy(policy: Policy, base: Path) -> None:
-    """Glance reads these beside its configuration without being told to."""
+    """Warn if `policy.yaml` or `policy.d` is beside the configuration but not used. Glance would read them
+    automatically.
+    """
     if policy.file is None and os.path.exists(base / "policy.yaml"):
         warn(f'policy: {base / "policy.yaml"} is not used; to use it, write file = "policy.yaml" in [policy]')
     if os.path.isdir(base / "policy.d") and (base / "policy.d").resolve() not in map(Path.resolve, policy.directories):
@@ -114,10 +121,10 @@ def _protections(rows: Any, _key: str, _base: Path) -> PropertyProtections:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """PEM files of this gateway."""
+    """The PEM files for this gateway's mutual TLS with the registry and other zones."""
 
     ca: ExistingFile
-    """Certificate of the cluster's authority."""
+    """Certificate of the cluster's certificate authority."""
     cert: ExistingFile
     """Certificate of this gateway: CN is its name, OU is "gateway", O is the zone."""
     key: ExistingFile
@@ -126,22 +133,25 @@ class Tls:
 
 @dataclass(frozen=True)
 class Auth:
-    """How clients are authenticated."""
+    """Settings for authenticating the clients of the Images API."""
 
     methods: tuple[Literal["tokens", "keystone", "none"], ...] = ("tokens",)
-    """Methods, tried in order. "none" makes every client an administrator."""
+    """Authentication methods, tried in order. "none" makes every client an administrator."""
     tokens_file: OptionalFile = None
-    """File with the digests of tokens, made by `zonegw token create`."""
+    """File with the hashes of the static tokens, written by `zonegw token create`."""
     keystone: KeystoneAuth | None = None
-    """The Keystone whose tokens clients send."""
+    """Settings for validating clients' tokens with Keystone."""
     none_project: str = "admin"
-    """Project of clients with the method "none"."""
+    """Project to which all clients belong with the authentication method "none"."""
     allow_none_off_loopback: bool = False
-    """Allow the method "none" although other machines can connect."""
+    """Whether the authentication method "none" is allowed even though other machines can connect."""
     projects: dict[str, Project] = field(default_factory=dict)
-    """For a zone with a Keystone of its own: maps each local project ID to that project's ID in the catalogue."""
+    """Map from each local project ID to that project's ID in the catalogue, for a zone that has its own Keystone."""
     respelled: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
-    """IDs of the catalogue by the spelling that earlier releases wrote into images. Those get the right one."""
+    """A map from the mistyped catalogue IDs in `projects`, such as upper-case ones, to their normalized form.
+
+    Earlier releases wrote the IDs into images as they were typed. Such images get the normalized ID.
+    """
 
     def __post_init__(self) -> None:
         pairs = [(self._id(local, local), self._id(local, shared)) for local, shared in self.projects.items()]
@@ -154,7 +164,9 @@ class Auth:
         object.__setattr__(self, "projects", dict(pairs))
 
     def _id(self, line: str, typed: str) -> str:
-        """The ID that is meant."""
+        """Normalize a project ID that the operator typed in the entry `line` of [auth.projects], and warn if it doesn't
+        have Keystone's format.
+        """
         key = f"auth.projects.{printable(line)}"
         meant = keystone_form(typed)
         if meant is None:
@@ -173,7 +185,7 @@ class Auth:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """One gateway."""
+    """The validated settings of a gateway, from zonegw.toml."""
 
     zone: Name
     """The zone that this gateway serves."""
@@ -186,9 +198,9 @@ class Config:
     endpoints: Annotated[tuple[Endpoint, ...], Key("registry.endpoints")]
     """API URLs of the registry's peers."""
     tenants: Annotated[tuple[Project, ...], Key("registry.tenants")] = ()
-    """Projects whose images the catalogue holds, beside those that everyone sees. Empty: all images."""
+    """Projects whose images the catalogue holds, in addition to the images that everyone sees. Empty: all images."""
     public_url: Annotated[str | None, Parsed(_public_url), Key("images.public_url")] = None
-    """URL of the Images API in responses; default: the one that the client used."""
+    """Base URL of the Images API for links in responses; default: the URL that the client used."""
     interzone_listen: Annotated[Address | None, Key("interzone.listen")] = None
     """Address at which gateways of other zones fetch image data."""
     advertise: Annotated[Text | None, Key("interzone.advertise")] = None
@@ -199,7 +211,7 @@ class Config:
     tls: Tls | None = None
     """Certificate of this gateway, for the registry and other zones."""
     auth: Auth = field(default_factory=Auth)
-    """How clients are authenticated."""
+    """Settings for authenticating clients."""
     policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
     """Policy rules by action. They override Glance's default rules and those in policy files. `file` is an existing
     `policy.yaml`, and `dirs` lists directories with further policy files; default: `policy.d` beside `file`. With
@@ -210,26 +222,30 @@ class Config:
     """Which roles may create, read, update and delete custom properties. Each table has a `pattern` for their names,
     and the lists `create`, `read`, `update` and `delete`."""
     imports: Annotated[ImportRules, Key("import")] = field(default_factory=ImportRules)
-    """Interoperable image import."""
+    """Settings for Glance's interoperable image import."""
     cache: CacheRules = field(default_factory=CacheRules)
-    """The data cache."""
+    """Settings of the cache for other zones' image data."""
     cors: CorsRules = field(default_factory=CorsRules)
     """Web pages that may use the Images API from a browser."""
     deletion: DeletionRules = field(default_factory=DeletionRules)
-    """What happens to the data of deleted images."""
+    """Settings for retaining the data of deleted images."""
     scrub: ScrubRules = field(default_factory=ScrubRules)
-    """The scrub, which detects corrupt image data."""
+    """Settings of the scrub, which detects corrupt image data."""
     inspection: InspectionRules = field(default_factory=InspectionRules)
-    """Which uploaded data are accepted."""
+    """Settings for checking the format and safety of uploaded image data."""
     quotas: QuotaRules = field(default_factory=QuotaRules)
-    """How much a project may have."""
+    """Limits on the number and size of each project's images."""
     stores: Stores = ()
-    """Where image data are kept, here and in other zones; default: in files below `data_dir`."""
+    """This zone's data stores, and other zones' stores that it reads directly; default: files below `data_dir`."""
     abandoned_stores: tuple[StoreName, ...] = ()
-    """Stores whose data are given up: `zonegw config check` accepts that their entries are removed or changed."""
+    """Data stores whose data the operator has abandoned: `zonegw config check` allows their entries to be removed or
+    changed.
+    """
     trusted_proxies: Annotated[tuple[Network, ...], Key("images.trusted_proxies")] = ()
-    """Proxies and balancers whose headers Forwarded and X-Forwarded-* are used: Proto, Host and Prefix for URLs in
-    responses, For to distinguish clients that have no valid token yet."""
+    """Networks of the proxies and load balancers whose Forwarded and X-Forwarded-* headers are trusted. Their protocol,
+    host and prefix are used for URLs in responses. Their client address distinguishes clients that have no valid token
+    yet.
+    """
     show_locations: Annotated[bool, Key("images.show_locations")] = False
     """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it. Services
     see the locations in this zone's Ceph regardless of this setting."""
@@ -240,26 +256,33 @@ class Config:
     group: GroupRules | None = None
     """High availability: settings for a group of gateways in one zone."""
     log: LogRules = field(default_factory=LogRules)
-    """Logging."""
+    """Settings for the gateway's log."""
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
-    """Whether a gateway of a group that has no majority still shows and sends the active images that it has, so that
-    servers boot. It does not know of later changes, including deletes and withdrawn shares."""
+    """Whether a gateway that can't reach a majority of its group still serves the active images that it has, so that
+    servers can boot. It does not know of later changes, including deletes and revoked shares.
+    """
     disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
-    """Disk formats that images may get in this zone; empty: Glance's usual ones. Others need feature level 4."""
+    """Disk formats that clients may give to images in this zone; empty: Glance's standard formats. Other formats need
+    feature level 4.
+    """
     container_formats: Annotated[tuple[Format, ...], Key("images.container_formats")] = ()
-    """Container formats that images may get in this zone; empty: Glance's usual ones. Others need feature level 4."""
+    """Container formats that clients may give to images in this zone; empty: Glance's standard formats. Other formats
+    need feature level 4.
+    """
     notifications: NotificationRules | None = None
-    """Events for billing and other listeners."""
+    """Settings for sending Glance's notifications to RabbitMQ, for billing and other consumers."""
     list_new: Annotated[Literal["everywhere", "here"], Key("images.list_new")] = "everywhere"
     """Which zones list the images that are created in this zone. All zones find them by ID. "here" needs feature level
     4."""
     tls_cert: Annotated[ExistingFile | None, Key("images.tls_cert")] = None
     """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
-    """Private key of that certificate, unless it is in the same file."""
+    """Private key of `tls_cert`, unless that file contains the key too."""
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
-    """For a small zone: hold the images of a project only after its first request here. Images that everyone sees, and
-    this zone's own, are always held. `tenants` are learnt in advance. It needs feature level 4."""
+    """Whether the catalogue holds a project's images only after that project's first request here, which suits small
+    zones. Images that everyone sees, and this zone's own, are always held. The projects in `tenants` are fetched in
+    advance. It needs feature level 4.
+    """
     hold_public: Annotated[
         bool | Literal["if-new"], Key("images.hold_public"), Meta(description='true, false or "if-new"')
     ] = False
@@ -284,7 +307,7 @@ class Config:
 
     @property
     def scheme(self) -> str:
-        """Of the Images API."""
+        """The URL scheme of the Images API: "https" if it has a certificate, otherwise "http"."""
         return "https" if self.tls_cert else "http"
 
     def __post_init__(self) -> None:
@@ -365,7 +388,9 @@ class Config:
 
     @property
     def prefetch_store(self) -> str | None:
-        """The store that [cache.prefetch] fills; None: the cache, from which nothing can be cloned."""
+        """The name of the data store that receives prefetched images, or None if they go into the cache, from which
+        Ceph can't clone.
+        """
         rules = self.cache.prefetch
         own = [store for store in self.stores if store.zone is None]
         if rules is None or rules.store is not None or not own:
@@ -376,22 +401,25 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class WitnessConfig:
-    """A peer of a group that only votes."""
+    """The settings of a witness: a peer of a gateway group that votes, but serves no clients."""
 
     data_dir: File
     """Directory of the group's log and metadata."""
     group: GroupRules
-    """The witness's `directory` and `raft_listen`."""
+    """The witness's [group] table, which must have `directory` and `raft_listen`."""
     monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
     """Address at which /metrics, /livez and /readyz are served in plain HTTP and without a token."""
     limits: Limits = field(default_factory=Limits)
     """Limits of queues and sizes, and timeouts."""
     log: LogRules = field(default_factory=LogRules)
-    """Logging."""
+    """Settings for the witness's log."""
 
 
 def load_witness(path: Path) -> WitnessConfig:
-    """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
+    """Read and validate a witness's configuration file. Raises ConfigError.
+
+    The file may be a copy of a gateway's, because tables that a witness doesn't use are ignored.
+    """
     used = ("data_dir", "group", "monitoring", "limits", "log")
     raw = {key: value for key, value in read_toml(path).items() if key in used}
     with in_toml(path):
@@ -410,7 +438,9 @@ def load(path: Path) -> Config:
 
 
 def parse(raw: dict[str, Any], base: Path) -> Config:
-    """Check the decoded file; `base` is what relative paths start from. Raises ConfigError."""
+    """Validate the decoded TOML of a gateway's configuration, and return it as a `Config`. Relative paths start at
+    `base`. Raises ConfigError.
+    """
     raw = DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base)
     # A [tls] whose lines are all commented out counts as missing.
     return read(Config, {key: value for key, value in raw.items() if (key, value) != ("tls", {})}, base)
@@ -434,7 +464,10 @@ def render(
     group: dict[str, Any] | None = None,
     monitoring_listen: str | None = None,
 ) -> str:
-    """The text of a zonegw.toml. Without `tokens_file` the method is "none", which `listen` must then allow."""
+    """Return the text of a zonegw.toml with these settings.
+
+    Without `tokens_file`, the authentication method is "none", so `listen` must be a loopback address.
+    """
     tables: dict[str, dict[str, Any]] = {
         "images": {"listen": listen, "public_url": public_url, "trusted_proxies": trusted_proxies},
         "interzone": {"listen": interzone_listen, "advertise": advertise} if interzone_listen else {},

@@ -1,4 +1,4 @@
-"""[group] of zonegw.toml: this gateway is one of several in its zone. The same table can serve all of them.
+"""[group] of zonegw.toml: settings for a zone with several gateways. All of them can use the same table.
 
 [group]
 directory = "group"
@@ -40,22 +40,25 @@ Name = Annotated[
 
 @dataclass(frozen=True)
 class GroupTiming(Timing):
-    """Clocks of the consensus, as in the registry."""
+    """The Raft timeouts and intervals of a gateway group: the registry's settings, with a different default for
+    `tick_s`.
+    """
 
     tick_s: Amount = 0.025
-    """Longest time between two iterations of the Raft loop. Requests don't wait for it, and idle gateways need less CPU
-    time."""
+    """Longest time between two iterations of the Raft loop. Requests don't wait for it; a longer time reduces the CPU
+    time of idle gateways.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class GroupRules:
-    """How this gateway works with the others of its zone."""
+    """Settings for running this gateway in a highly available group with the other gateways of its zone."""
 
     directory: File
     """Directory with the name and certificates of this peer, which `zonegw group init` or `zonegw join` write. With a
     copy of it, the gateway can `zonegw rejoin` after `data_dir` is lost."""
     raft_listen: Address
-    """Address at which the other peers connect for the log."""
+    """Address at which this peer accepts Raft connections from the group's other peers."""
     api_listen: Address | None = None
     """Address at which the other gateways forward writes and exchange image data. A witness has none."""
     name: Name = ""
@@ -65,36 +68,48 @@ class GroupRules:
     authority: OptionalFile = None
     """Directory with `ca.pem` and `ca.key` of the group, from `zonegw group authority`."""
     raft_peers: dict[str, PeerAddress] = field(default_factory=dict)
-    """For static membership: the address of each gateway's `raft_listen` as the others reach it, by name, including
-    this gateway."""
+    """Address at which the others reach each gateway's `raft_listen`, by name, including this gateway. Used for static
+    membership.
+    """
     api_peers: dict[str, PeerAddress] = field(default_factory=dict)
-    """Like `raft_peers`, for `api_listen`."""
+    """Address at which the others reach each gateway's `api_listen`, by name, including this gateway. Used for static
+    membership.
+    """
     copies: Count = 2
-    """Gateways that keep the data of an image in a filesystem store; all of them, if there are fewer."""
+    """Number of gateways that keep a copy of each image in a filesystem store. In a smaller group, every gateway
+    does.
+    """
     copies_min: Count | None = None
     """Fewest copies with which an upload is accepted; default: `copies`. With 1, two gateways and a witness take
     uploads while one gateway is down, and a single disk has those data until that gateway recovers."""
     repair_bytes_per_s: Count = 50 * MIB
     """Bandwidth for recreating missing copies."""
     repair_after_s: Amount = 600
-    """How long a gateway may be unreachable before its copies are made again elsewhere. Longer than a reboot."""
+    """How long a gateway may be unreachable before its copies are recreated on other gateways. It should exceed the
+    time for a reboot.
+    """
     unready_s: AmountOrZero = 3
-    """How long a stopping gateway serves after its health check has begun to fail. The balancer must notice that."""
+    """How long a stopping gateway keeps serving after its health check has begun to fail, so that the load balancer can
+    notice.
+    """
     drain_max_s: Amount = 30
     """How long a stopping gateway waits for its uploads, downloads and imports."""
     leader_wait_s: Amount = 3
     """How long a request waits for a leader. An election takes about half a second."""
     answer_max_s: Amount = 300
-    """How long another gateway that is connected may take for a forwarded request, after its last byte."""
+    """How long to wait for a connected gateway's response to a forwarded request, counted from the request's last
+    byte.
+    """
     timing: GroupTiming = field(default_factory=GroupTiming)
     """Raft timeouts and intervals."""
     bootstrap: bool = True
-    """With static membership: whether the gateways bootstrap a new group if all their disks are empty. With `false`
-    they wait until the first by name has a file `bootstrap` in its `data_dir`, which it then deletes."""
+    """Whether gateways with static membership bootstrap a new group if all their disks are empty. With `false`, they
+    wait until the gateway whose name sorts first finds a file `bootstrap` in its `data_dir`, which it then deletes.
+    """
 
     @property
     def members(self) -> dict[str, tuple[str, str]]:
-        """The Raft address and the API's URL of each declared gateway."""
+        """The Raft address and API URL of each gateway in the static membership, by name."""
         return {name: (raft, f"https://{self.api_peers[name]}") for name, raft in sorted(self.raft_peers.items())}
 
     def __post_init__(self) -> None:

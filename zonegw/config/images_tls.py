@@ -1,4 +1,4 @@
-"""TLS on the Images API, with a certificate of the site's own authority."""
+"""TLS for the Images API, with a certificate that the operator supplies and can renew without a restart."""
 
 import logging
 import ssl
@@ -17,10 +17,12 @@ def _stamps(*files: Path | None) -> list[object]:
 
 
 def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
-    """Raises ConfigError."""
+    """Create the Images API's TLS server context from a certificate and key. Raises ConfigError if they can't be
+    loaded.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        context.load_cert_chain(cert, key, password="")  # without one, OpenSSL would ask at the terminal
+        context.load_cert_chain(cert, key, password="")  # without a password, OpenSSL would prompt for one
     except ssl.SSLError as error:
         raise ConfigError(
             f"images.tls_cert: {cert} must have a certificate in PEM format, and {key or 'it or images.tls_key'} the "
@@ -32,7 +34,10 @@ def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
 
 
 class Renewable(ssl.SSLContext):
-    """For the event loop: makes each connection with the latest usable files. Open connections keep theirs."""
+    """A TLS server context that reloads its certificate for new connections when the files change.
+
+    If the new files are unusable, the previous certificate stays in use. Open connections are not affected.
+    """
 
     def __new__(cls, _cert: Path, _key: Path | None) -> "Renewable":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
@@ -41,7 +46,9 @@ class Renewable(ssl.SSLContext):
         self.load(cert, key)
 
     def load(self, cert: Path, key: Path | None) -> None:
-        """Raises ConfigError, and then keeps the earlier certificate."""
+        """Load a certificate and key for new connections. If they are unusable, raise ConfigError and keep the previous
+        certificate.
+        """
         stamps = _stamps(cert, key)
         self._current = server_context(cert, key)
         self._files = (cert, key)

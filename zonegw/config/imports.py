@@ -18,7 +18,7 @@ Method = Literal["glance-direct", "web-download", "copy-image"]
 GLANCE_DIRECT: Method = "glance-direct"
 WEB_DOWNLOAD: Method = "web-download"
 COPY_IMAGE: Method = "copy-image"
-# How a location that a client names gets into a store. Always possible, so not among the methods.
+# The internal method that imports a location which a client adds. It is always enabled, so it is not in `METHODS`.
 LOCATION = "location"
 METHODS = (GLANCE_DIRECT, WEB_DOWNLOAD, COPY_IMAGE)
 Scheme = Literal["http", "https"]
@@ -48,7 +48,9 @@ Host = Annotated[str, Parsed(_host), Meta(description="a host name")]
 
 @dataclass(frozen=True, slots=True)
 class WebRules:
-    """Where `web-download` may fetch. A URL must match what is allowed, where that is given, and nothing disallowed."""
+    """The filter for URLs that `web-download` may fetch. A URL must match each allow list that is set, and no deny
+    list.
+    """
 
     allowed_schemes: tuple[Scheme, ...] = ("http", "https")
     """Schemes that a URL may have."""
@@ -68,24 +70,26 @@ class WebRules:
 
 @dataclass(frozen=True, slots=True)
 class ImportRules:
-    """Interoperable image import."""
+    """Settings for Glance's interoperable image import."""
 
     methods: tuple[Method, ...] = METHODS
     """Import methods that clients may use."""
     web: Annotated[WebRules, Key("web_download")] = WebRules()
-    """Where `web-download` may fetch."""
+    """Filter for the URLs that `web-download` may fetch."""
     unpack: bool = False
     """Unpack imported data that are compressed with gzip, xz, zstd, bzip2 or zip."""
     convert_to: Literal["raw", "qcow2", "vmdk"] | None = None
-    """Convert imported disks to this format with `qemu-img`. Ceph clones only raw ones."""
+    """Disk format to which `qemu-img` converts imported images. Ceph can clone only raw images."""
     inject: dict[str, str] = field(default_factory=dict)
     """Properties that imported images get, for example { hw_disk_bus = "scsi" }."""
     inject_ignore_roles: tuple[str, ...] = ("admin",)
-    """Imports of users with one of these roles don't get the `inject` properties."""
+    """Roles whose imports don't get the `inject` properties."""
     result_max_bytes: Count = 1 << 40
-    """Largest size of unpacked or converted data. Their zeros take no space, but time to hash."""
+    """Maximum size of an image after unpacking or conversion. Runs of zeros take no space, but still take time to
+    hash.
+    """
     step_max_s: Amount = 7200
-    """Longest time for unpacking, and for converting."""
+    """Timeout for unpacking an imported image, and separately for converting it."""
     work_directory: OptionalFile = None
     """Directory on a local disk for data while they are unpacked and converted; default: `data_dir`."""
 

@@ -10,7 +10,7 @@ DiskFormat = Literal["ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2",
 
 @dataclass(frozen=True, slots=True)
 class InspectionRules:
-    """Exceptions from the inspection."""
+    """Settings that relax the format and safety checks on uploaded image data."""
 
     off: tuple[DiskFormat, ...] = ()
     """Disk formats whose data are not inspected, for example ["vmdk"]."""

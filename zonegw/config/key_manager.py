@@ -15,7 +15,7 @@ from zonegw.config.stores import Url
 
 @dataclass(frozen=True, slots=True)
 class KeyManagerConfig:
-    """The Barbican that this zone's Nova and Cinder use."""
+    """Settings for reaching the Barbican that this zone's Nova and Cinder use."""
 
     url: Url | None = None
     """URL of Barbican; default: the `key-manager` endpoint in Keystone's service catalogue."""
@@ -39,7 +39,9 @@ class KeyManagerConfig:
 
 
 def _secret_id(line: str, typed: str) -> str:
-    """Return a UUID as Barbican writes it. Raises ConfigError, which names the `line` of the map."""
+    """Normalize a certificate's UUID to Barbican's spelling. If `typed` is no UUID, raise a ConfigError that names the
+    map's entry `line`.
+    """
     if (digits := keystone_form(typed)) is None:
         raise ConfigError(
             f"key_manager.certificates.{printable(line)}: {typed!r} is not a UUID; write the last part of the "

@@ -1,4 +1,4 @@
-"""[auth.keystone] of zonegw.toml: how the gateway asks Keystone about the tokens of its clients.
+"""[auth.keystone] of zonegw.toml: how the gateway validates its clients' tokens with Keystone.
 
 [auth]
 methods = ["tokens", "keystone"]        static tokens for service accounts, Keystone's for everybody
@@ -25,21 +25,24 @@ CACHE_MAX_S = 300
 
 @dataclass(frozen=True, slots=True)
 class KeystoneAuth:
-    """Keystone, and the account with which the gateway asks it: a user with a project, or an application credential.
-    The account needs a role that may validate tokens, `service` or `admin`."""
+    """Settings for validating tokens with Keystone, including the gateway's service account.
+
+    The account is a user with a project, or an application credential. It needs a role that may validate tokens:
+    `service` or `admin`.
+    """
 
     url: Url
     """URL of Keystone's API v3."""
     user: Text = ""
-    """User name of the gateway."""
+    """Name of the gateway's service user in Keystone."""
     password_file: ExistingFile | None = None
-    """File with the password."""
+    """File with the service user's password."""
     project: Text = ""
-    """Project of the user."""
+    """Keystone project to which the service user logs in."""
     user_domain: Text = "Default"
-    """Domain of the user."""
+    """Keystone domain of the service user."""
     project_domain: Text = "Default"
-    """Domain of the project."""
+    """Keystone domain of the service user's project."""
     application_credential_id: Text = ""
     """ID of an application credential, in place of a user."""
     application_credential_secret_file: ExistingFile | None = None
@@ -49,8 +52,9 @@ class KeystoneAuth:
     service_type: Text = "image"
     """Type of this service in the access rules of application credentials."""
     service_token_roles: tuple[Text, ...] = ("service",)
-    """The sender of an X-Service-Token must have one of these roles. The user's token may then have expired, and the
-    sender's roles count for property protections."""
+    """Roles of which the sender of an X-Service-Token must have at least one. The user's token may then have expired,
+    and the sender's roles count for property protections.
+    """
     token_cache_max_s: Annotated[
         float, Meta(gt=0, le=CACHE_MAX_S, description=f"a number above 0 and at most {CACHE_MAX_S}")
     ] = CACHE_MAX_S
@@ -64,7 +68,7 @@ class KeystoneAuth:
     wait_max_s: Amount = 5
     """How long a request waits for Keystone."""
     retry_s: Amount = 5
-    """Pause after Keystone did not respond. Meanwhile no request waits for it."""
+    """Delay before Keystone is tried again after it did not respond. Meanwhile no request waits for it."""
     check_owners: bool = True
     """Whether the status reports copies of other zones' images whose owners this Keystone lacks. The user needs the
     role `reader` for the whole system, or `admin`."""

@@ -1,4 +1,4 @@
-"""Every bound of a gateway: the table [limits] of `zonegw.toml`."""
+"""[limits] of zonegw.toml: a gateway's configurable limits and timeouts."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")
 # The registry remembers 256 results of a session. The handshake names the last acked operation, so that one must stay
 # remembered beside a batch whose response was lost; otherwise the session would count as diverged.
 SESSION_WINDOW_MAX = 255
-# What the registry accepts of an image: characters of a name or tag; tags, properties, members and locations, each; and
-# bytes of properties and tags together.
+# The registry's limits for an image: the length of a name or tag; the number of tags, of properties, of members and of
+# locations; and the total size of properties and tags.
 NAME_MAX_CHARS = 255
 ITEMS_MAX = 128
 METADATA_MAX_BYTES = 64 * KIB
-# From this feature level on it accepts more, but for locations.
+# From this feature level on, the registry has higher limits, except for locations.
 WIDE_LEVEL = 4
 WIDE_ITEMS_MAX = 1024
 WIDE_METADATA_MAX_BYTES = 256 * KIB
@@ -36,7 +36,7 @@ def _at_most(most: int) -> Meta:
 
 @dataclass(frozen=True, slots=True)
 class Limits(ListenerLimits):
-    """Bounds of one gateway. A name ends with its unit.
+    """A gateway's configurable limits and timeouts. The name of a size or time ends with its unit.
 
     The event loop serves no request while a transaction or a batch of rows is processed. That is why the batches here
     are small.
@@ -47,8 +47,9 @@ class Limits(ListenerLimits):
     """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full. If unset,
     it is the largest of the default, the size of the disk, and twice the soft limit."""
     store_soft_limit_bytes: Count = 8 * GIB
-    """Size above which writes that add metadata are refused. If unset, it is the default or 33 % of the disk, whichever
-    is larger."""
+    """Size of the metadata store above which writes that add metadata are refused. If unset, it is the default or 33 %
+    of the disk, whichever is larger.
+    """
     store_reserve_bytes: Count = 64 * MIB
     """Space above the soft limit for deletes, acks and the changefeed, which free space again."""
     disk_reserve_bytes: Count = 256 * MIB
@@ -56,41 +57,51 @@ class Limits(ListenerLimits):
 
     # Identity.
     tokens_max: Count = 100_000
-    """Keystone tokens that are stored for use during a Keystone outage. Those that expire first are dropped first. Each
-    takes 0.3 KB."""
+    """Maximum number of Keystone tokens that are stored for use during a Keystone outage. Those that expire first are
+    dropped first. Each takes 0.3 KB.
+    """
     tokens_cached_max: Count = 10_000
-    """Keystone's tokens in memory."""
+    """Maximum number of validated Keystone tokens that are cached in memory."""
     keystone_requests_max: Count = 64
-    """Concurrent token validations at Keystone. Further validations wait."""
+    """Maximum number of concurrent token validations at Keystone. Further validations wait."""
     disk_ballast_bytes: Count = 8 * MIB
     """Size of a ballast file, which is deleted when other programs have filled the disk, so that deletes still work. A
     delete needs some tens of KiB."""
     scarce_part: Amount = 0.1
-    """Fraction of the metadata quota and of the disk that a project with more than half of all images must leave to
-    others, so that it can't fill a zone that has no quotas. In the same last fraction of the write queue, by writes and
-    by bytes, each project must leave as much free as its own writes use."""
+    """Fraction of the zone's capacity that is reserved, so that one project can't fill a zone that has no quotas. A
+    project with more than half of all images can't use this last fraction of the metadata quota or of the disk. Within
+    the last fraction of the write queue, by writes and by bytes, each project must leave as much free as its own writes
+    use.
+    """
     scarce_disk_max_bytes: Count = 10 * GIB
     """Upper limit of the disk space that `scarce_part` reserves."""
 
     # Write queue and session.
     queue_depth_max: Count = 1_000_000
-    """Pending writes: a day of twelve backups per second. A pending create takes 3.6 KB, an upload or update 1 KB."""
+    """Maximum number of pending writes. The default lasts for a day at twelve writes per second. A pending create takes
+    3.6 KB, an upload or update 1 KB.
+    """
     queue_retain_h: Amount = 7 * 24
     """How long writes are retained after the registry has acknowledged them, to send them again to a restored
     registry."""
     queue_retain_max_writes: Count = 1_000_000
-    """Acknowledged writes that are retained for a restored registry."""
+    """Maximum number of acknowledged writes that are retained, to send them again to a restored registry."""
     image_writes_max: Count = 10_000
-    """Updates of one image on which the registry has yet to decide: one a minute for a week. An operator retries those
-    that depend on each other in one transaction."""
+    """Maximum number of one image's updates that the registry has not accepted yet. The default allows one a minute for
+    a week. It is limited because an operator's retry handles dependent updates in one transaction.
+    """
     park_batch_max: Count = 100
-    """Writes moved to the dead-letter queue in one transaction: well below 0.1 s."""
+    """Maximum number of writes that one transaction moves to the dead-letter queue. The default takes well below 0.1
+    s.
+    """
     renumbered_max: Count = 100_000
-    """Renumbered images that are remembered: the registry gave them a different number than this zone had."""
+    """Maximum number of remembered images to which the registry gave a different number than this zone had assigned."""
     rewind_batch_max: Count = 100
-    """Writes put back into the queue in one transaction after the registry lost an epoch."""
+    """Maximum number of retained writes that one transaction puts back into the queue after a registry restore has lost
+    them.
+    """
     prune_batch_max: Count = 256
-    """Retained writes deleted in one loop iteration."""
+    """Maximum number of retained, already acknowledged writes that are deleted in one loop iteration."""
     session_window: Annotated[
         int,
         Meta(
@@ -100,37 +111,47 @@ class Limits(ListenerLimits):
             "the registry remembers no more results",
         ),
     ] = SESSION_WINDOW_MAX
-    """Pending writes in one request to the registry; fewer on a slow link. From feature level 4 on, up to four
-    requests are in flight."""
+    """Maximum number of pending writes in one request to the registry; fewer are sent on a slow link. From feature
+    level 4 on, up to four requests are in flight.
+    """
     turn_rows_max: Count = 2
-    """Changes of the feed processed in one step, or eight times as many acks: about a millisecond. A busy gateway
-    takes several steps in a loop iteration."""
+    """Number of changefeed entries that are processed in one batch before other work may run; a batch of acks is eight
+    times as large. A default batch takes about a millisecond. A busy gateway runs several in a loop iteration.
+    """
     commit_postponed_turns_max: Count = 32
-    """Loop iterations with changefeed or acknowledgement work that may share one commit while no client waits for
-    it."""
+    """Maximum number of loop iterations whose changefeed and acknowledgement work shares one commit, while no client
+    waits for that commit.
+    """
     drain_batch_max_bytes: Count = 512 * KIB
-    """Size of one request with pending writes. Below the body limit of the registry."""
+    """Maximum size of one request that sends pending writes to the registry. It must be below the registry's limit for
+    request bodies.
+    """
 
     # Image numbers.
     runway_h: Amount = 24
-    """How long the gateway's ID blocks last at the current rate of creates. They are refilled when half is used."""
+    """How long the gateway's ID blocks should last at the current rate of creates. They are refilled when half is
+    used.
+    """
     id_block_min: Count = 2_000
-    """Smallest ID block that is requested: enough until the rate is known."""
+    """Smallest block of image numbers that the gateway requests. It must last until the rate of creates is known."""
     id_block_max: Count = 1_000_000
     """Largest ID block that is requested. The registry grants no larger one."""
     id_blocks_max: Count = 64
-    """ID blocks that the gateway holds at once. More would mean that requests for blocks loop."""
+    """Maximum number of ID blocks that the gateway holds at once. It stops a fault from requesting blocks endlessly."""
     id_rate_window_s: Amount = 3600
     """Time over which the rate of creates is averaged, so that a burst doesn't reserve numbers for a week."""
     id_burst_window_s: Amount = 20
-    """Time over which bursts are measured. Half of a burst must still be covered by the numbers on hand."""
+    """Time over which the rate of creates is measured to detect bursts. The unused image numbers must still cover half
+    of a burst.
+    """
     id_burst_s: Amount = 120
-    """How long the image numbers must last during a burst: a few requests to a registry that is slow or without a
-    leader."""
+    """How long the unused image numbers must last during a burst of creates. The default allows a few attempts to
+    refill them from a registry that is slow or has no leader.
+    """
     runway_warning_h: Amount = 4
-    """The gateway warns when its numbers last for less than this time."""
+    """Warning threshold for how long the unused image numbers will last at the current rate of creates."""
     id_low_share: Amount = 0.25
-    """The gateway warns when its unused image numbers fall below this fraction of `id_block_min`."""
+    """Warning threshold for the count of unused image numbers, as a fraction of `id_block_min`."""
 
     # Registry link.
     uplink_deadline_s: Amount = 5
@@ -142,42 +163,53 @@ class Limits(ListenerLimits):
     uplink_attempt_s: Amount = 2
     """How long a request may make no progress before another peer is tried; at least six measured round trips."""
     heartbeat_interval_s: Amount = 0.5
-    """Interval of heartbeats to the registry, a small part of the zone's lease."""
+    """Interval between heartbeats to the registry. It must be much shorter than the zone's lease."""
     retired_look_s: Amount = 2
-    """How long background tasks may go on after the zone is known to be retired. The registry refuses them anyway."""
+    """How long background tasks may keep running after the gateway has learnt that its zone is retired. The registry
+    refuses their requests anyway.
+    """
     heartbeat_deadline_s: Amount = 1.5
-    """Longest time for a heartbeat. The default outlasts an election in the registry. Two round trips for a new
-    connection are added, up to this time again. It is at least six measured round trips."""
+    """Timeout of a heartbeat to the registry. The default outlasts an election there. Two round trips are added for a
+    new connection, which at most doubles the timeout. It is at least six measured round trips.
+    """
     heartbeat_failures_max: Count = 2
-    """Failed heartbeats after which the zone is degraded."""
+    """Number of failed heartbeats to the registry after which the zone counts as degraded."""
     retry_delay_min_s: Amount = 0.2
-    """First pause after a failed request to the registry."""
+    """Initial backoff delay after a failed request to the registry."""
     retry_delay_max_s: Amount = 5
-    """Longest pause between attempts."""
+    """Maximum backoff delay between retries of a request to the registry."""
     unreadable_answers_max: Count = 10
-    """Attempts to send a write whose responses can't be understood. Then it is parked, and the other writes are
-    sent."""
+    """Maximum number of attempts to send a write for which the registry's response can't be parsed. The write is then
+    parked, and the other writes are sent.
+    """
     registry_wait_max_s: Amount = 30
-    """How long a client waits for the registry's response: for an image of another zone, or with `?wait=registry`."""
+    """How long a client's write waits for the registry's response, if it changes another zone's image or has
+    `?wait=registry`.
+    """
 
     # Changefeed and catalogue.
     feed_silence_max_s: Amount = 5
-    """A changefeed that receives no data for this time is opened again. A long round trip extends the time."""
+    """Time without any data after which the changefeed is reconnected. A long round trip extends it."""
     tenants_max: Count = 128
-    """Projects in `registry.tenants`. The registry accepts no more in one request."""
+    """Maximum number of projects in `registry.tenants`. The registry accepts no more in one request."""
     tenants_query_max_bytes: Count = 7 * KIB
-    """Length of the projects of `registry.tenants` in a request line."""
+    """Maximum size of the query string that lists the projects of `registry.tenants` in a request to the registry."""
     confirmations_max: Count = 256
-    """Heartbeats remembered until the catalogue has reached their revision: two minutes."""
+    """Maximum number of heartbeat responses that are remembered, to compute staleness, until the catalogue reaches
+    their revision. The default covers two minutes.
+    """
     quarantine_records_max: Count = 10_000
-    """Records that are quarantined because they can't be processed. Of further images only the number is kept."""
+    """Maximum number of records that are quarantined because they can't be processed. Further images are only
+    counted.
+    """
     quarantine_max_bytes: Count = 64 * MIB
-    """Total size of the quarantined records."""
+    """Maximum total size of the quarantined records."""
     quarantine_reason_max_chars: Count = 500
-    """Length of the reason that is kept with each quarantined record."""
+    """Maximum length of the reason that is kept with each quarantined record."""
     zones_refresh_s: Amount = 30
-    """Interval at which revocations and the list of zones are read. While the changefeed is current, it brings changed
-    zones, and the list is read only every 20th time."""
+    """Interval at which certificate revocations and the list of zones are read from the registry. While the changefeed
+    is current, it delivers changes of zones, so the list is read only every 20th time.
+    """
     revision_wait_max_s: Amount = 2
     """How long a request waits for a revision that the client has seen in another zone."""
 
@@ -190,120 +222,152 @@ class Limits(ListenerLimits):
 
     # Requests and metadata.
     json_body_max_bytes: Count = 512 * KIB
-    """Size of a JSON body. Enough for all metadata of an image with every character escaped."""
+    """Maximum size of a request's JSON body. The default is enough for all metadata of an image with every character
+    escaped.
+    """
     json_body_max_s: Amount = 30
     """Longest time to receive a JSON body."""
     image_max_bytes: Count = 10 << 40
-    """Size of one image."""
+    """Maximum size of one image's data."""
     page_images_default: Count = 25
-    """Images on a page when the client sets no limit."""
+    """Number of images on a page of a list if the client sets no limit."""
     page_images_max: Count = 1000
-    """Images on a page that a client may ask for."""
+    """Maximum number of images on a page of a list."""
     page_max_bytes: Count = 4 * MIB
-    """Approximate size of the image metadata on a page. The page ends there, and its `next` link continues."""
+    """Approximate maximum size of the image metadata on a page of a list. The remaining images follow through the
+    `next` link.
+    """
     list_parameters_max: Count = 64
-    """Query parameters of a list. Each filter is applied to every row that is read, while other clients wait."""
+    """Maximum number of query parameters in a list request. Each filter is applied to every row that is read, while
+    other clients wait.
+    """
     list_scan_max: Count = 20_000
-    """Rows read for one page of a filtered list. A page with an image ends there, and its `next` link continues."""
+    """Number of rows that are scanned for one page of a filtered list. If the page has an image by then, it ends, and
+    its `next` link continues the scan.
+    """
     list_full_scans_max: Count = 50
-    """Scans of `list_scan_max` rows that are allowed for the first image of a page, and for a page of the Images API
-    v1, which has no `next` link: a million rows, about ten seconds."""
+    """Maximum number of scans, of `list_scan_max` rows each, to find the first image of a page, or to fill a page of
+    the Images API v1, which has no `next` link. The default allows a million rows, about ten seconds.
+    """
     deleted_uuids_max: Count = 1_000_000
-    """UUIDs of deleted images that are remembered and can't be created again; some tens of MiB."""
+    """Maximum number of deleted images' UUIDs that are remembered, so that they can't be reused. The default takes some
+    tens of MiB.
+    """
     list_turn_max_s: Amount = 0.001
-    """Time for which a list is read before other requests run. A small request takes as long."""
+    """Time slice for reading an image list, after which other requests run. The default is about the duration of a
+    small request.
+    """
     lists_running_max: Count = 2
-    """Lists of one project that are read at the same time. The others wait."""
+    """Maximum number of concurrent list requests of one project. Further requests wait."""
     list_chunk_rows: Count = 500
-    """Rows that background tasks read in one loop iteration."""
+    """Number of database rows that a background task reads in one loop iteration."""
     list_group_max: Count = 5_000
-    """Images with an equal first sort key that are sorted in memory."""
+    """Maximum number of images with an equal first sort key that a list request sorts in memory at once."""
     list_group_max_bytes: Count = 32 * MIB
-    """Approximate size of the image metadata that is sorted in memory."""
+    """Approximate maximum size of the image metadata that a list request sorts in memory at once."""
     name_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
-    """Length of an image's name."""
+    """Maximum length of an image's name."""
     tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
-    """Length of a tag."""
+    """Maximum length of a tag."""
     tags_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
-    """Tags of an image."""
+    """Maximum number of tags of an image."""
     members_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
-    """Members of an image."""
+    """Maximum number of members of an image."""
     properties_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
-    """Custom properties of an image."""
+    """Maximum number of custom properties of an image."""
     property_value_max_bytes: Count = 64 * KIB
-    """Size of a custom property."""
+    """Maximum size of a custom property's value."""
     metadata_max_bytes: Annotated[int, _at_most(WIDE_METADATA_MAX_BYTES)] = WIDE_METADATA_MAX_BYTES
-    """Size of all metadata of an image. Below feature level 4 the registry accepts 64 KiB, and 128 each of tags,
-    members and properties."""
+    """Maximum size of all metadata of an image. Below feature level 4 the registry accepts 64 KiB, and 128 each of
+    tags, members and properties.
+    """
     patch_operations_max: Count = 300
-    """Operations in one JSON patch: enough to replace all properties of an image by others."""
+    """Maximum number of operations in one JSON patch. The default is enough to replace all properties of an image by
+    others.
+    """
     requests_max: Count = 1024
-    """Requests at once, without transfers of image data. Further ones wait."""
+    """Maximum number of concurrent requests, not counting transfers of image data. Further requests wait."""
     v1_user_agents_max: Count = 32
-    """Client programs with a metric of their own in the Images API v1. The others are counted together."""
+    """Maximum number of user agents whose requests to the Images API v1 are counted separately in the metrics. The
+    others are counted together.
+    """
     shutdown_grace_s: Amount = 5
-    """How long a stopping gateway waits for requests under way. A gateway without a group first waits as long for
-    uploads."""
+    """How long a stopping gateway waits for requests in progress. A gateway without a group first waits equally long
+    for uploads.
+    """
 
     # Image data.
     data_chunk_bytes: Count = MIB
     """Size of the pieces in which image data are processed."""
     data_batches_max: Count = 16
-    """Pieces of one upload that wait for the disk or for the digests."""
+    """Maximum number of buffered pieces of one upload that wait to be written or hashed."""
     data_store_max_bytes: Count = 1 << 60
-    """Size of a filesystem data store whose entry has no `max_bytes`."""
+    """Maximum size of a filesystem data store whose entry has no `max_bytes`."""
     file_call_max_s: Amount = 30
     """How long one call to the file system of a data store may take. Then it counts as hanging, like NFS without its
     server, and the client gets 503."""
     file_sync_max_s: Amount = 300
-    """Like `file_call_max_s`, for calls that take long on a busy disk: a sync, a delete, or a check of hundreds of
-    files."""
+    """Timeout for file system calls that take long on a busy disk: a sync, a delete, or a check of hundreds of files.
+    It replaces `file_call_max_s` for them.
+    """
     file_threads_max: Count = 16
-    """Threads of one filesystem data store, beside those of its uploads. While this many calls hang, no more are
-    made."""
+    """Maximum number of threads for one filesystem data store, not counting those of uploads. While this many calls
+    hang, no further calls are made.
+    """
     data_cache_max_bytes: Count = 50 * GIB
-    """Size of the cache for image data of other zones, not counting pinned images."""
+    """Maximum size of the cache for image data of other zones, not counting pinned images."""
     data_pinned_max_bytes: Count = 50 * GIB
-    """Size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes: all of
-    them in Ceph, Swift or S3, and only those of superseded builds in a filesystem store."""
+    """Maximum size of the pinned image data of other zones. It also limits the copies that `images.hold_public` makes:
+    all of them in Ceph, Swift or S3, and only those of superseded builds in a filesystem store.
+    """
     prefetch_running_max: Count = 2
-    """Images fetched at once before a client asks for them. Few, so that clients keep the link and the disk."""
+    """Maximum number of concurrent prefetches. The default is low, to leave network and disk bandwidth to clients."""
     prefetch_queue_max: Count = 1000
-    """Images that operators have asked for, and that wait to be fetched."""
+    """Maximum number of images that operators have queued for prefetching."""
     prefetch_delay_s: Amount = 10
     """Pause before `images.hold_public` fetches a new image. Tools set its name and properties after publishing it."""
     prefetch_scan_s: Amount = 300
     """Interval of scans for images to prefetch."""
     prefetch_retry_min_s: Amount = 5
-    """First pause after a failed prefetch. It grows up to a minute, or to `prefetch_scan_s`."""
+    """Initial backoff delay after a failed prefetch. It grows up to a minute, or to `prefetch_scan_s`."""
     read_buffer_bytes: Count = 512 * KIB
-    """Received bytes of a running upload that wait to be read. Bodies are read in pieces of up to twice this size."""
+    """Size of the receive buffer of a running upload. Bodies are read in pieces of up to twice this size."""
     refused_body_max_s: Amount = 60
-    """How long the rest of a refused body is received and dropped. A client that can't send it misses the reason."""
+    """How long the gateway keeps reading and discarding the body of a refused request. A client that can't finish
+    sending would not see the error response.
+    """
     uploads_max: Count = 256
-    """Concurrent uploads. One project gets at most half of these slots, as with all other shared work."""
+    """Maximum number of concurrent uploads. One project gets at most half of these slots, as with all other shared
+    work.
+    """
     downloads_max: Count = 1024
-    """Downloads at once. Further ones wait."""
+    """Maximum number of concurrent downloads. Further downloads wait."""
     upload_wait_max_s: Amount = 60
     """How long an upload waits for a data store, a leader or other gateways of its group that are unreachable."""
     upload_idle_max_s: Amount = 900
-    """How long an upload may pause."""
+    """How long a client may send no data before its upload is discarded."""
     answer_idle_max_s: Amount = 900
     """How long a client may stop reading a response or a download."""
     fetch_idle_max_s: Amount = 10
     """How long a fetch from another zone may make no progress. A long round trip extends the time."""
     fetch_attempts_max: Count = 5
-    """Attempts in a row to continue reading image data from another zone or a store."""
+    """Maximum number of consecutive attempts to resume reading image data from another zone or a data store."""
     fetch_outage_max_s: Amount = 600
-    """How long a fetch that has begun, and its clients, wait for a zone that can't be reached. What has arrived is kept
-    for the next fetch."""
+    """How long a running fetch, and its clients, wait for a zone that has become unreachable. The data received so far
+    are kept for the next fetch.
+    """
     interzone_streams_max: Count = 128
-    """Fetches by other zones at once, and as many uploads from them. Further ones wait."""
+    """Maximum number of concurrent fetches by other zones, and separately of uploads from them. Further transfers
+    wait.
+    """
     remote_uploads_max: Count = 10_000
-    """Uploads of one other zone that no image owns yet. They are counted before each upload, in milliseconds."""
+    """Maximum number of remote uploads from one zone that no image owns yet. Counting them before each upload takes
+    milliseconds.
+    """
     remote_uploads_max_bytes: Count = 256 * GIB
-    """Bytes of one other zone's uploads that no image owns yet. They wait for seconds, or until the registry is
-    reachable again."""
+    """Maximum total size of the remote uploads from one zone that no image owns yet. Uploads stay in that state for
+    seconds, or until the registry is reachable again.
+    """
 
     # Swift and S3.
     store_connect_max_s: Amount = 5
@@ -313,36 +377,43 @@ class Limits(ListenerLimits):
     store_put_wait_max_s: Amount = 300
     """How long Swift or S3 may take to write the end of an upload to its disks."""
     store_attempts_max: Count = 50
-    """Attempts after temporary failures. They also end after 3 minutes for a write, and after 30 s for a read."""
+    """Maximum number of attempts at a data store request that fails temporarily. Retries also end after 3 minutes for a
+    write, and after 30 s for a read.
+    """
     store_retry_delay_s: Amount = 0.5
-    """First pause between attempts. It doubles, up to 20 times this value."""
+    """Initial backoff delay after a failed request to a data store. It doubles, up to 20 times this value."""
     store_complaint_max_bytes: Count = 1000
-    """Bytes of a data store's error response that are read, for the log and the client."""
+    """Maximum number of bytes that are read from a data store's error response, for the log and the client."""
     swift_segment_bytes: Count = 4 * GIB
-    """Size of a segment. Swift accepts none above 5 GiB. One of at most 256 MiB is buffered, and can be sent again."""
+    """Size of the segments in which large images are stored in Swift, which accepts at most 5 GiB. A segment of at most
+    256 MiB is buffered, so that it can be sent again.
+    """
     swift_segments_max: Count = 1000
-    """Segments of one image: Swift's default bound."""
+    """Maximum number of Swift segments of one image. The default is Swift's default limit."""
     s3_part_bytes: Count = 16 * MIB
     """Size of a part of an upload to S3, at least 5 MiB. Parts grow if an image would need too many."""
     s3_parts_at_once_max: Count = 2
-    """Parts sent at once, beside the one that is being filled."""
+    """Maximum number of parts that an upload sends to S3 concurrently, not counting the part that is being filled."""
     s3_memory_max_bytes: Count = 256 * MIB
     """Memory for the parts of all uploads to S3 and Swift. Further parts are buffered in `data_dir`, or wait."""
     s3_parts_max: Count = 10_000
-    """Parts of one image. S3 accepts no more."""
+    """Maximum number of parts in an image's multipart upload. The default is S3's limit."""
 
     # Data in other zones, and deletion.
     interzone_put_wait_max_s: Amount = 300
     """How long another zone may take to write the end of a copy to its disk."""
     withdrawn_keys_max: Count = 1024
-    """Cancelled transfers that are remembered, since their data may still arrive for a moment."""
+    """Maximum number of cancelled remote uploads that are remembered, because their data may still arrive shortly
+    afterwards.
+    """
     far_garbage_retry_s: Amount = 30
-    """Pause before an unreachable zone is asked again to delete a copy that no image uses."""
+    """Delay before retrying a request to an unreachable zone to delete a copy that no image uses."""
     lost_data_check_s: Amount = 3600
     """Interval at which the files of this zone are compared with the catalogue: one `stat` for each."""
     lost_data_retry_s: Amount = 60
-    """First pause between searches while data are missing; it doubles up to `lost_data_check_s`. Stores get six spot
-    checks in this time, and after half of it the copies in a store that seems empty count as missing."""
+    """Initial delay between checks for image data that are missing; it doubles up to `lost_data_check_s`. Data stores
+    also get six spot checks in this time. If a store seems empty for half of this time, its copies count as missing.
+    """
     lost_remote_check_s: Amount = 86_400
     """Interval at which Ceph, Swift and S3 stores are checked for the data of each image."""
     lost_remote_pause_s: Amount = 0.1
@@ -351,17 +422,17 @@ class Limits(ListenerLimits):
     """Interval of the search for soft-deleted data whose retention period is over, and for images that a resync did not
     find."""
     orphan_age_min_h: Amount = 24
-    """Age from which data without an image are listed as orphans."""
+    """Minimum age at which stored data that no image owns are listed as orphans."""
     orphans_list_max: Count = 10_000
-    """Orphans in one list."""
+    """Maximum number of orphans (stored data that no image owns) in one listing."""
     orphans_scan_max: Count = 200_000
-    """Possible orphans that one pass over all metadata checks for an owning image."""
+    """Maximum number of possibly orphaned objects for which one pass over all metadata searches an owning image."""
     fates_ask_s: Amount = 600
-    """Interval at which the registry is asked again for the deletion status of missing images."""
+    """Interval at which the registry is polled for the deletion status of images that a resync did not find."""
     deletions_batch_max: Count = 512
-    """Images in one request for deletion status. The registry accepts no more."""
+    """Maximum number of images in one request for their deletion status. The registry accepts no more."""
     store_probe_max_s: Amount = 1.5
-    """How long a list of stores waits for another zone."""
+    """Timeout for probing whether another zone is reachable when a client lists the stores."""
     store_probe_keep_s: Amount = 5
     """How long the result of probing a store is cached. The same holds for the free disk space in the status."""
     zone_away_keep_s: Amount = 5
@@ -370,26 +441,30 @@ class Limits(ListenerLimits):
 
     # Imports.
     imports_running_max: Count = 8
-    """Imports at once, and as many of `copy-image`. Each can fill a disk or a link, and one project gets four."""
+    """Maximum number of concurrent imports, and separately of `copy-image` imports. Each can saturate a disk or a link.
+    One project gets half of these slots.
+    """
     imports_pending_max: Count = 4096
-    """Imports that wait, in the order in which they were requested."""
+    """Maximum number of waiting imports. They are queued in the order in which they were requested."""
     import_starts_max: Count = 3
-    """How often one import is started. An import that crashes the process each time is then abandoned."""
+    """Maximum number of times that one import is started. An import that crashes the process each time is then
+    abandoned.
+    """
     import_wait_max_s: Amount = 600
     """How long an import waits for other gateways of the group that have its data, or must take a copy."""
     import_results_keep_h: Amount = 48
     """How long the result of an import is kept."""
     import_results_max: Count = 1000
-    """Import results that are kept."""
+    """Maximum number of finished imports whose results are kept."""
     staged_images_max: Count = 4096
-    """Images with staged data that wait for their import."""
+    """Maximum number of images whose staged data wait for their import."""
     staged_keep_h: Amount = 7 * 24
-    """How long staged data are kept; by default as long as acknowledged writes."""
+    """How long staged data are kept if they are not imported. The default equals that of `queue_retain_h`."""
     web_idle_max_s: Amount = 30
     """How long the source of a `web-download` may pause."""
     web_download_max_s: Amount = 24 * 3600
     """Longest time for a `web-download`."""
     web_redirects_max: Count = 5
-    """Redirects that a `web-download` follows."""
+    """Maximum number of redirects that a `web-download` follows."""
     web_uri_max_chars: Count = 2048
-    """Length of the URI of a `web-download`."""
+    """Maximum length of the URI of a `web-download`."""

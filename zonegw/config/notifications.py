@@ -27,44 +27,54 @@ OSLO_OPTIONS = {
     **{f"rabbit_quorum_{n}": f"quorum_{n}" for n in ("delivery_limit", "max_memory_length", "max_memory_bytes")},
     **{f"ssl_{name}_file": f"{name}_file" for name in ("ca", "cert", "key")},
 }
-"""The keys, by their names in [oslo_messaging_rabbit] and in the query of a URL."""
+"""A map from oslo.messaging's option names, as in [oslo_messaging_rabbit] or a transport URL's query, to the keys of
+[notifications].
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class NotificationRules:
-    """Notifications in the format of oslo.messaging. An exchange or a queue that exists is used as it is."""
+    """Settings for sending notifications to RabbitMQ in the format of oslo.messaging. An existing exchange or queue is
+    used unchanged.
+    """
 
     transport_url_file: ExistingFile
     """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST. Options in
     its query, like `?ssl=1&ssl_ca_file=FILE`, set the other keys of this table, where those still have their
     default."""
     exchange: Name = "glance"
-    """Glance's `control_exchange`."""
+    """Exchange to which notifications are published: Glance's `control_exchange`."""
     topics: tuple[Name, ...] = ("notifications",)
-    """Each topic gets all events, in the queue TOPIC.info."""
+    """Topics to which notifications are published. Each topic gets all events, in the queue TOPIC.info."""
     publisher_id: Text = "image.localhost"
-    """The sender that messages name."""
+    """Name of the sender in each notification."""
     disabled: tuple[Text, ...] = ()
-    """Events that are not sent, or whole groups, for example ["image.send", "task"]."""
+    """Event types, or whole groups of them, that are not sent, for example ["image.send", "task"]."""
     durable: bool = False
     """Create the exchange and queues durable, as `amqp_durable_queues` does."""
     quorum: bool = False
     """Create quorum queues, as `rabbit_quorum_queue` does."""
     quorum_delivery_limit: QueueLimit = 0
-    """The listeners' `rabbit_quorum_delivery_limit`. They can't use a queue that was created with another value."""
+    """Delivery limit of new quorum queues. It must equal the consumers' `rabbit_quorum_delivery_limit`: they can't use
+    a queue that was created with another value.
+    """
     quorum_max_memory_length: QueueLimit = 0
-    """The listeners' `rabbit_quorum_max_memory_length`."""
+    """Maximum number of messages that a new quorum queue keeps in memory. It must equal the consumers'
+    `rabbit_quorum_max_memory_length`.
+    """
     quorum_max_memory_bytes: QueueLimit = 0
-    """The listeners' `rabbit_quorum_max_memory_bytes`."""
+    """Maximum number of bytes that a new quorum queue keeps in memory. It must equal the consumers'
+    `rabbit_quorum_max_memory_bytes`.
+    """
     auto_delete: bool = False
-    """Create the exchange and queues as `amqp_auto_delete` does."""
+    """Create the exchange and queues with the auto-delete flag, as `amqp_auto_delete` does."""
     tls: bool = False
     """Connect with TLS, which `ca_file` and `cert_file` imply. The broker's certificate must name the host in the
     URL."""
     ca_file: ExistingFile | None = None
     """Certificate authority of the broker; default: those of the system."""
     cert_file: ExistingFile | None = None
-    """Certificate of this gateway, for a broker that asks for one."""
+    """Client certificate of this gateway, for a broker that requires one."""
     key_file: ExistingFile | None = None
     """Private key of `cert_file`."""
 

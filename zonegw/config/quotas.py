@@ -1,4 +1,6 @@
-"""[quotas] of zonegw.toml: how much a project may have, as far as this gateway knows."""
+"""[quotas] of zonegw.toml: limits on the number and size of a project's images, counted from what this gateway
+knows.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ Quota = Annotated[int, Meta(ge=UNBOUNDED, description=f"a whole number, or {UNBO
 
 
 def _mebibytes(value: Any, _key: str, _base: Path) -> int:
-    """Rounded up."""
+    """Parse a size quota, given in MiB or as a string like "2TB", into whole MiB, rounding up."""
     if isinstance(value, str):
         return -(-size_bytes(value, MIB) // MIB)
     if type(value) is not int or value < UNBOUNDED:
@@ -42,24 +44,28 @@ SizeQuota = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class ProjectQuotas:
-    """Quotas of one project, [quotas.projects.PROJECT]. They replace those for all projects one by one."""
+    """The quotas of one project, in [quotas.projects.PROJECT]. Each value that is set overrides the default in
+    [quotas].
+    """
 
     image_size_total: SizeQuota | None = None
-    """MiB of image data, or a size like "2TB". An image with copies in several zones counts once for each."""
+    """Maximum total size of a project's image data, in MiB or like "2TB". An image with copies in several zones counts
+    once for each.
+    """
     image_stage_total: SizeQuota | None = None
-    """MiB of staged data that wait for their import, or a size like "50GiB"."""
+    """Maximum total size of a project's staged data that wait for their import, in MiB or like "50GiB"."""
     image_count_total: Quota | None = None
-    """Number of images."""
+    """Maximum number of a project's images."""
     image_count_uploading: Quota | None = None
-    """Number of images whose data are being uploaded or wait for their import."""
+    """Maximum number of a project's images whose data are being uploaded or wait for their import."""
 
 
 @dataclass(frozen=True, slots=True)
 class QuotaRules(ProjectQuotas):
-    """Quotas of every project, and of single ones. Without a quota there is no bound."""
+    """The default quotas for all projects, with overrides for individual projects. An unset quota is unlimited."""
 
     projects: dict[str, ProjectQuotas] = field(default_factory=dict)
-    """Quotas of single projects by project ID."""
+    """Quotas of individual projects, by project ID."""
     keystone: bool = False
     """Use the unified limits of Keystone. Where it has none, the quotas here apply. The user of [auth.keystone] needs
     the role `reader` for the whole system."""
@@ -67,9 +73,11 @@ class QuotaRules(ProjectQuotas):
     """Region of this zone in Keystone. Limits of other regions don't count. Default: the region that has limits; if
     several have, the lowest limits apply."""
     keystone_refresh_s: Amount = 300
-    """How often the limits are fetched."""
+    """Interval at which the unified limits are fetched from Keystone."""
     spellings: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
-    """The keys of `projects` by the ID that they mean. They also hold as they are typed."""
+    """A map from normalized project IDs to the keys of `projects` that the operator spelled differently. Such a quota
+    applies to both spellings.
+    """
 
     def __post_init__(self) -> None:
         for typed in self.projects:
@@ -81,7 +89,7 @@ class QuotaRules(ProjectQuotas):
             warn("quotas.keystone_region has no effect without keystone = true")
 
     def bound(self, project: str, name: str) -> int:
-        """The quota `name`, one of NAMES, of a project; UNBOUNDED where there is none."""
+        """Return a project's configured quota `name` (one of `NAMES`), or `UNBOUNDED` if it has none."""
         own = getattr(self.projects.get(self.spellings.get(project, project)), name, None)
         found = getattr(self, name) if own is None else own
         return UNBOUNDED if found is None else int(found)

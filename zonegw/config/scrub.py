@@ -1,4 +1,4 @@
-"""[scrub] of zonegw.toml: how image data are searched for damage."""
+"""[scrub] of zonegw.toml: how stored image data are checked for corruption."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftreg.service.settings import Amount, Count
 
 @dataclass(frozen=True, slots=True)
 class ScrubRules:
-    """The search for damaged image data in data stores and cache."""
+    """Settings of the scrub, which periodically reads the data stores and the cache to detect corrupt image data."""
 
     period_h: Amount = 30 * 24
     """Time from the start of one pass over all data to the start of the next."""

@@ -43,7 +43,7 @@ from raftreg.service.settings import (
     require,
 )
 
-# Staged data are in a store of this name where the store `default` has no files.
+# The name of the store for staged data if the store `default` is not a filesystem store.
 STAGING = "staging"
 
 
@@ -67,7 +67,7 @@ CephName = Annotated[str, Meta(pattern=r"\A[^\x00-\x1f]+\Z", description="a name
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreConfig:
-    """What all types of stores have."""
+    """The settings that all types of data stores have in common."""
 
     name: StoreName
     """Name of the store in image locations. It can't be changed later. `default` is shown as the name of the zone."""
@@ -80,7 +80,7 @@ class StoreConfig:
 
     @property
     def key(self) -> str:
-        """The full key of this entry, for messages."""
+        """The name by which error messages refer to this entry, such as `stores[swift]`."""
         return f"stores[{self.name}]"
 
     def __post_init__(self) -> None:
@@ -90,7 +90,7 @@ class StoreConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeduplicableConfig(StoreConfig):
-    """A store whose images no other service clones."""
+    """The settings of store types that can deduplicate, because no other service clones their images directly."""
 
     deduplicate: bool = False
     """Whether new images are stored as compressed chunks, so that a backup costs only what has changed."""
@@ -98,14 +98,16 @@ class DeduplicableConfig(StoreConfig):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilesystemConfig(DeduplicableConfig):
-    """Files in a directory."""
+    """A data store that keeps image data as files in a directory."""
 
     directory: File
     """Directory for the image files."""
     max_bytes: Count | None = None
     """Maximum total size of the files; default: limits.data_store_max_bytes."""
     shared: bool = False
-    """Whether all gateways of a group share this directory, by NFS for example. Otherwise they keep copies."""
+    """Whether all gateways of a group share this directory, by NFS for example. Otherwise they replicate its files
+    among their own disks.
+    """
     more_directories: tuple[File, ...] = ()
     """Further directories in which Glance has put files. They get no new data. Keep their order: image locations depend
     on it."""
@@ -113,7 +115,7 @@ class FilesystemConfig(DeduplicableConfig):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SwiftConfig(DeduplicableConfig):
-    """A container of a Swift account."""
+    """A data store that keeps image data in a Swift container."""
 
     container: Container
     """Name of the container."""
@@ -122,21 +124,21 @@ class SwiftConfig(DeduplicableConfig):
     auth_url: Url = ""
     """URL of the authentication service."""
     url: Url = ""
-    """URL of the account, where the authentication service does not return it or returns another one."""
+    """Storage URL of the Swift account, if the authentication service returns none or an unsuitable one."""
     user: Text = ""
-    """User name."""
+    """Name of the user that logs in to Swift."""
     password_file: ExistingFile | None = None
-    """File with the password."""
+    """File with the Swift user's password."""
     project: Text = ""
-    """Keystone project."""
+    """Keystone project to which the Swift user logs in."""
     user_domain: Text = "Default"
     """Keystone domain of the user."""
     project_domain: Text = "Default"
     """Keystone domain of the project."""
     region: Text | None = None
-    """Keystone region."""
+    """Region of Swift's endpoint in Keystone's service catalogue."""
     interface: Text = "public"
-    """Interface in Keystone's service catalogue."""
+    """Interface of Swift's endpoint in Keystone's service catalogue."""
     ca_file: ExistingFile | None = None
     """Certificate authority of a private Swift."""
 
@@ -158,10 +160,10 @@ class SwiftConfig(DeduplicableConfig):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Config(DeduplicableConfig):
-    """A bucket of S3 or a compatible service."""
+    """A data store that keeps image data in a bucket of S3 or a compatible service."""
 
     endpoint: Url
-    """URL of the service."""
+    """URL of the S3 service."""
     bucket: Text
     """Name of the bucket."""
     region: Text = "us-east-1"
@@ -173,7 +175,7 @@ class S3Config(DeduplicableConfig):
     virtual_hosted: bool = False
     """Whether the host name of `endpoint` contains the bucket."""
     ca_file: ExistingFile | None = None
-    """Certificate authority of a private service."""
+    """Certificate authority of a private S3 service."""
 
     def __post_init__(self) -> None:
         StoreConfig.__post_init__(self)
@@ -191,7 +193,7 @@ class S3Config(DeduplicableConfig):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RbdConfig(StoreConfig):
-    """A Ceph pool. It needs the package librbd1."""
+    """A data store that keeps image data in a Ceph pool. It needs the package librbd1."""
 
     pool: CephName = "images"
     """Name of the pool. Glance's images may be in it too."""
@@ -242,7 +244,9 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
 
 
 def stores_in(file: Path) -> tuple[StoreConfig, ...]:
-    """The entries of a configuration, whose other settings may be missing. Raises ConfigError."""
+    """Read only the [[stores]] entries of a configuration file, whose other settings may be missing. Raises
+    ConfigError.
+    """
     return _stores(read_toml(file).get("stores", []), "stores", base_of(file))
 
 

@@ -1,1 +1,1 @@
-"""What the clients of Keystone, of data stores and of other zones have in common."""
+"""Code that the gateway's HTTP clients for Keystone, data stores and other zones share."""

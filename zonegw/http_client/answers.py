@@ -1,17 +1,17 @@
-"""Answers of Keystone, of data stores and of other zones that are read as a whole. A server may send any amount."""
+"""Size-limited reading of whole responses from Keystone, data stores and other zones, which could send any amount."""
 
 import aiohttp
 
-# A service catalogue of a thousand regions, or three times the longest page of a list of Swift.
+# Enough for a service catalogue of a thousand regions, or three times the longest page of a Swift listing.
 ANSWER_MAX_BYTES = 8 << 20
 
 
 class TooLong(ConnectionError):
-    """An answer that is longer than any that a working server sends."""
+    """A response exceeds the size limit, which is above anything that a working server sends."""
 
 
 async def whole_body(answer: aiohttp.ClientResponse, max_bytes: int = ANSWER_MAX_BYTES) -> bytes:
-    """The body. Raises TooLong, and errors of aiohttp."""
+    """Read and return a response's whole body. Raises TooLong beyond `max_bytes`, and aiohttp's errors."""
     body = bytearray()
     async for piece in answer.content.iter_any():
         body += piece

@@ -1,4 +1,4 @@
-"""Logins to Keystone v3 with a password or an application credential, for data stores and for the check of tokens."""
+"""Login to Keystone v3 with a password or an application credential, for data stores and for token validation."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ class _Answer(msgspec.Struct):
 
 
 def by_password(user: str, password: str, user_domain: str, project: str, project_domain: str) -> Document:
-    """The request for a token of a project."""
+    """Build the body of a Keystone login with a password, for a project-scoped token."""
     who = {"name": user, "domain": {"name": user_domain}, "password": password}
     identity = {"methods": ["password"], "password": {"user": who}}
     scope = {"project": {"name": project, "domain": {"name": project_domain}}}
@@ -23,21 +23,21 @@ def by_password(user: str, password: str, user_domain: str, project: str, projec
 
 
 def by_application_credential(credential_id: str, secret: str) -> Document:
-    """The request for a token of the credential's project."""
+    """Build the body of a Keystone login with an application credential."""
     credential = {"id": credential_id, "secret": secret}
     return {"auth": {"identity": {"methods": ["application_credential"], "application_credential": credential}}}
 
 
 def for_system(login: Document) -> Document:
-    """The same login for a token of the whole system."""
+    """Return a copy of the Keystone request `login` that requests a system-scoped token."""
     return {"auth": {"identity": login["auth"]["identity"], "scope": {"system": {"all": True}}}}
 
 
 async def log_in(http: aiohttp.ClientSession, url: str, request: Document) -> tuple[str, Document]:
-    """The token, and its description. `url` is that of the API v3.
+    """Log in to the Keystone API v3 at `url`, and return the token and Keystone's description of it.
 
-    Raises PermissionError for refused credentials, ConnectionError for other answers without a token, and errors of
-    aiohttp.
+    Raises PermissionError for refused credentials, ConnectionError for other responses without a token, and aiohttp's
+    errors.
     """
     async with http.post(f"{url}/auth/tokens", json=request, allow_redirects=False) as answer:
         if answer.status in (401, 403):

@@ -1,4 +1,4 @@
-"""Connections to services that are not part of the product: which certificates they trust, and their HTTP proxy."""
+"""TLS trust and HTTP proxy selection for connections to external services, such as Keystone or S3."""
 
 import contextlib
 import ipaddress
@@ -11,17 +11,18 @@ from yarl import URL
 
 
 def trusting(ca_file: Path | None) -> ssl.SSLContext:
-    """A client's context that trusts the certificates in the file, or else the system's authorities.
+    """Create a TLS client context that trusts the certificates in `ca_file`, or without it the system's authorities.
 
-    It accepts what curl accepts, on every Python. The strict checks that Python has made since 3.13 refuse an authority
-    from a plain `openssl req -x509`, and earlier releases refuse a file that has only an intermediate authority."""
+    It accepts what curl accepts, on every Python version. By default, Python 3.13 and later refuse an authority made by
+    a plain `openssl req -x509`, and earlier versions refuse a file that has only an intermediate authority.
+    """
     context = ssl.create_default_context(cafile=ca_file)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
 def refused_certificate(error: aiohttp.ClientConnectorCertificateError) -> str:
-    """Why a service's certificate was refused, and what to do."""
+    """Return a message that explains why a service's TLS certificate was refused, and what it must satisfy."""
     reason = getattr(error.certificate_error, "verify_message", error.certificate_error)
     return (
         f"the certificate of {error.host}:{error.port} is refused ({reason}): it must be valid now, name that host, "
@@ -30,8 +31,12 @@ def refused_certificate(error: aiohttp.ClientConnectorCertificateError) -> str:
 
 
 def proxy_for(url: URL) -> URL | None:
-    """The proxy that `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy` choose for a URL. Raises ConnectionError
-    for a variable that names no HTTP proxy; the error does not repeat the value, which may contain a password."""
+    """Return the proxy that the variables `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy` select for `url`, or
+    None.
+
+    Raises ConnectionError if the variable is not an HTTP proxy's URL. The error omits the value, which may contain a
+    password.
+    """
     name = next((name for name in (f"{url.scheme}_proxy", "all_proxy") if _variable(name)), None)
     if name is None or any(_covers(entry, url) for entry in _variable("no_proxy").lower().replace(",", " ").split()):
         return None
@@ -48,7 +53,9 @@ def _variable(name: str) -> str:
 
 
 def _covers(entry: str, url: URL) -> bool:
-    """Whether an entry of `no_proxy` is `*`, a network with the URL's address, its host or a domain above it."""
+    """Return whether an entry of `no_proxy` matches `url`: as `*`, as a network that contains its address, or as its
+    host or a parent domain.
+    """
     host = (url.raw_host or "").lower().rstrip(".")
     with contextlib.suppress(ValueError):
         return ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip("[]"), strict=False)

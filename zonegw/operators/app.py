@@ -1,7 +1,7 @@
-"""The application of the operator socket. Each noun has a module with its handlers.
+"""The HTTP application on the operator socket. Each resource, such as /cache or /queue, has a module with its handlers.
 
-Who may open the socket is an operator, and needs no token. The running gateway answers, because only it may write to
-its store.
+Any user who can open the socket is an operator, and needs no token. Commands go through the running gateway, because
+only it may write to its metadata store.
 """
 
 import logging
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 class Handlers(Protocol):
-    """The handlers of one noun."""
+    """The handlers of one resource on the operator socket, such as /cache or /queue."""
 
     def routes(self) -> list[web.RouteDef]: ...
 
@@ -30,7 +30,10 @@ class Handlers(Protocol):
 def build_operators_app(
     routes: Iterable[web.RouteDef], limits: Limits, answers: Answers | None = None
 ) -> web.Application:
-    """The application with the routes of all nouns. Without `answers`, an outer one admits its requests."""
+    """Build the operator socket's application from `routes`.
+
+    With `answers`, it also does admission and request logging. Without, it must be mounted in an application that does.
+    """
     if answers is None:
         app = web.Application(middlewares=[_answering], client_max_size=limits.json_body_max_bytes)
     else:
@@ -41,7 +44,7 @@ def build_operators_app(
 
 @web.middleware
 async def _answering(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Turns errors into {"error": MESSAGE}."""
+    """Convert a handler's exceptions into JSON responses of the form {"error": MESSAGE}."""
     try:
         return await handler(request)
     except GatewayError as error:
@@ -58,7 +61,7 @@ async def _answering(request: web.Request, handler: Handler) -> web.StreamRespon
 
 
 def json_response(document: Any, *, status: int = 200) -> web.Response:
-    """A JSON answer, with bytes as hexadecimal digits."""
+    """Return a JSON response, in which `bytes` values are encoded in hexadecimal."""
     body = orjson.dumps(document, default=_printable, option=orjson.OPT_NON_STR_KEYS)
     return web.Response(status=status, body=body, content_type="application/json")
 
@@ -68,7 +71,7 @@ def _printable(value: Any) -> str:
 
 
 async def json_object(request: web.Request) -> dict[str, Any]:
-    """The JSON object in the body; {} without a body. Raises BadRequest."""
+    """Return the JSON object in the request's body, or {} for an empty body. Raises BadRequest."""
     body = await request.read()
     try:
         document = orjson.loads(body) if body else {}

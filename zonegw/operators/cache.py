@@ -15,7 +15,7 @@ from zonegw.operators.app import json_response
 
 
 class CacheHandlers:
-    """Handlers of /cache."""
+    """Handlers with which `zonegw cache` lists, pins, prefetches and evicts the images in the data cache."""
 
     def __init__(self, images: Images, cache: DataCache, cached: CachedImages, copies: Copies) -> None:
         self._images = images
@@ -37,7 +37,9 @@ class CacheHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """Images that are cached, pinned or being fetched; then files of unknown images."""
+        """List the images that are cached, pinned or being fetched, followed by the cache files that belong to no known
+        image.
+        """
         fetching = {fetch.uuid: fetch.received for fetch in self._cache.fetching().values()}
         known = {image.uuid: image for image in self._cached.all()}
         rows = [self._row(uuid, fetching.get(uuid)) for uuid in [*known, *(u for u in fetching if u not in known)]]
@@ -70,7 +72,7 @@ class CacheHandlers:
         )
 
     async def pin(self, request: web.Request) -> web.Response:
-        """Fetch the data, and keep them until the image is unpinned or deleted."""
+        """Pin an image: fetch its data, and keep them until it is unpinned or deleted."""
         image, size = self._management.remote(self._uuid(request))
         self._cache.pin(image["uuid"], size, OPERATOR)
         self._management.fetch(image["uuid"])
@@ -78,7 +80,9 @@ class CacheHandlers:
         return json_response(self._row(image["uuid"], None))
 
     async def seed(self, request: web.Request) -> web.Response:
-        """Pin the image with the data in the body, whose `size` may be in the query."""
+        """Pin an image, taking its data from the request's body instead of another zone. The query may give their
+        `size`.
+        """
         uuid = self._uuid(request)
         size = request.query.get("size", "")
         try:
@@ -102,14 +106,14 @@ class CacheHandlers:
         return json_response({"image": uuid, "pinned": None})
 
     async def evict(self, request: web.Request) -> web.Response:
-        """Remove the data from the cache. A client or the prefetch policy can fetch them again."""
+        """Remove an image's data from the cache. A client or the prefetch rules can fetch them again."""
         uuid = self._uuid(request)
         size = self._management.evict(uuid)
         await self._cached.durable()
         return json_response({"image": uuid, "bytes": size})
 
     async def prefetch(self, request: web.Request) -> web.Response:
-        """Fetch the data in the background, after those that clients wait for."""
+        """Fetch an image's data in the background, at a lower priority than fetches that clients wait for."""
         uuid = self._uuid(request)
         self._management.fetch(uuid)
         await self._cached.durable()

@@ -17,7 +17,7 @@ class ConversionHandlers:
         return [web.post("/data/conversion", self.begin), web.get("/data/conversion", self.progress)]
 
     async def begin(self, request: web.Request) -> web.Response:
-        """Body: {"store": NAME}."""
+        """Start converting the images of a data store to or from deduplicated form. The body is {"store": NAME}."""
         return json_response(asdict(self._conversion.begin(str((await json_object(request)).get("store")))))
 
     async def progress(self, request: web.Request) -> web.Response:

@@ -1,4 +1,4 @@
-"""Operator socket: orphans, the scrub, and data of deleted images that are still kept."""
+"""Operator socket: orphaned data, the scrub, and the retained data of deleted images."""
 
 from contextlib import suppress
 from typing import Any
@@ -27,7 +27,7 @@ from zonegw.sync.uplink import Uplink
 
 
 class DataHandlers:
-    """Handlers of /data."""
+    """Handlers with which `zonegw data` manages orphaned data, the trash, this zone's copies and the scrub."""
 
     def __init__(self, images: Images, blobs: Blobs, data: DataUseCases, registry: Uplink) -> None:
         self._images = images
@@ -53,13 +53,15 @@ class DataHandlers:
         ]
 
     async def orphans(self, request: web.Request) -> web.Response:
-        """Query: older_than_h=HOURS."""
+        """List the stored data that no image owns. The query may set a minimum age with `older_than_h=HOURS`."""
         text = request.query.get("older_than_h")
         found, more = await self._orphans.find(None if text is None else _hours(text))
         return json_response({"orphans": [_orphan(one) for one in found], "more": more})
 
     async def delete_orphans(self, request: web.Request) -> web.Response:
-        """Body: {"keys": [...]}, or {"all": true, "older_than_h": HOURS}."""
+        """Delete stored data that no image owns. The body is {"keys": [...]}, or {"all": true, "older_than_h":
+        HOURS}.
+        """
         asked = await json_object(request)
         keys = asked.get("keys")
         hours = asked.get("older_than_h")
@@ -71,7 +73,11 @@ class DataHandlers:
         return json_response({"deleted": [_orphan(one) for one in deleted]})
 
     async def deleted(self, request: web.Request) -> web.Response:
-        """Those first whose bytes go first."""
+        """List the deleted or lost images whose data this zone retains.
+
+        `images` is the trash, in the order in which the data will be removed. `held` has the deletions that the
+        registry has yet to confirm, and `unregistered` the images that the registry has lost.
+        """
         _, held = await self._held.release(None)
         read = self._images.store.read()
         lost = [row for key, _ in read.scan("unseen") if (row := unregistered.row_of(read, uuid_text(key)))]
@@ -79,7 +85,10 @@ class DataHandlers:
         return json_response(document | {"unregistered": list(map(_unregistered, lost))})
 
     async def release(self, request: web.Request) -> web.Response:
-        """Body: {"confirmed": true} also releases last copies."""
+        """Free the data of deleted images without waiting for the registry to confirm their deletion.
+
+        With the body {"confirmed": true}, data of which this is the last copy are freed too.
+        """
         confirmed = (await json_object(request)).get("confirmed") is True
         released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [Reason.RETENTION_PERIOD])
         await self._images.store.durable()
@@ -101,7 +110,10 @@ class DataHandlers:
         return json_response({"image": image["uuid"], "number": image["number"], "undeleted_from": deleted})
 
     async def _check_quota(self, uuid: str) -> None:
-        """The registry would refuse the new image only after it has taken the kept copy's place."""
+        """Raise QuotaExceeded if undeleting the image would exceed its project's quota in the registry.
+
+        Without this check, the registry would refuse the new image only after it has replaced the retained copy.
+        """
         trashed = self._trash.get(self._images.store.read(), uuid)
         if trashed is None or (owner := trashed["image"]["owner"]) is None or not self._registry.up:
             return
@@ -138,7 +150,7 @@ class DataHandlers:
         return json_response(_unregistered(row))
 
     async def remove(self, request: web.Request) -> web.Response:
-        """Remove this zone's copies of an image that exists, whatever a rule says."""
+        """Remove this zone's copies of an image that is not deleted, even if a replication rule requires them."""
         operator = Request(Identity("operator", "", frozenset({"admin"})))
         uuid = _uuid(request)
         if self._trash.get(self._images.store.read(), uuid) is not None:

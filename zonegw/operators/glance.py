@@ -1,4 +1,4 @@
-"""Operator socket: the take-over of a Glance, for `zonegw glance`."""
+"""Operator socket: the requests with which `zonegw glance` migrates images from Glance (a "take-over")."""
 
 import asyncio
 import re
@@ -35,7 +35,7 @@ from zonegw.takeover.zone import Ending, Exported, Offer, Result, Zone, for_each
 Parsed = TypeVar("Parsed")
 
 _PAGE_IMAGES = 500
-# For pending writes and the changefeed, which a large import keeps busy.
+# How long `settle` waits for pending writes and the changefeed, which a large import keeps busy.
 _SETTLE_MAX_S = 240
 _LOOK_S = 0.02
 # How Glance names the data of an image, and their segments in Swift.
@@ -43,8 +43,11 @@ _OF_GLANCE = re.compile(r"(?i)([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:-\
 
 
 class _Asked(msgspec.Struct):
-    """The body of all POST requests. The answer has one result for each of the `items`, or is the page `after` a UUID;
-    the last page is empty."""
+    """The body of every POST request to /glance.
+
+    A batch request names its `items`. A list request gets the page that follows the UUID `after`; an empty page ends
+    the list.
+    """
 
     items: list[Any] = []
     after: UUID | None = None
@@ -59,7 +62,10 @@ class _Namespace(msgspec.Struct):
 
 
 class GlanceHandlers:
-    """Handlers of /glance. `reached` waits until the feed has brought a position."""
+    """Handlers of /glance, with which `zonegw glance` migrates images from and to Glance.
+
+    `reached(position)` waits until the catalogue has reached that position of the changefeed.
+    """
 
     def __init__(
         self,
@@ -94,7 +100,9 @@ class GlanceHandlers:
     # Reads.
 
     async def settle(self, _: _Asked) -> None:
-        """Wait until the registry has this zone's writes so far, and the catalogue has all of the registry's."""
+        """Wait until this zone's currently pending writes are drained, and the catalogue has caught up with the
+        registry.
+        """
         if self._config.learn_tenants:
             raise Conflict("a take-over needs the whole catalogue: remove [registry] learn_tenants until it has ended")
         if self._config.tenants:
@@ -120,8 +128,12 @@ class GlanceHandlers:
         return page
 
     async def catalogue(self, asked: _Asked) -> list[Document]:
-        """`objects`: store and name of the data that the image has adopted here. `named_after_others`: the images after
-        which some of these are named."""
+        """Return a page of the catalogue's images, each with the existing objects that it has adopted from Glance in
+        this zone.
+
+        `objects` has the store and name of each such object. `named_after_others` has the UUIDs of other images after
+        which some of these objects are named.
+        """
         read = self._store.read()
         zone = self._config.zone
         rows = islice(read.scan("catalogue", asked.after.bytes + b"\x00" if asked.after else b""), _PAGE_IMAGES)
@@ -143,8 +155,11 @@ class GlanceHandlers:
         return [at for at in image["locations"] if at["zone"] == self._config.zone and keys.is_adopted(at["key"])]
 
     async def unclaimed(self, asked: _Asked) -> list[Document]:
-        """The objects that are named like Glance's, and that the image of this name doesn't have: `store` and `uuid`.
-        One that it has in another zone may be the same object."""
+        """Return `store` and `uuid` of each stored object that is named after an image, as Glance does it, but that
+        this image doesn't use.
+
+        An object counts as used if the image has a location of that name in another zone, which may be the same object.
+        """
         found = []
         for store in map(self._own.get, self._own.offered):
             names = await store.foreign_names() if isinstance(store, GlanceLayout) else []
@@ -162,12 +177,14 @@ class GlanceHandlers:
         return any(at["zone"] != self._config.zone or at["store"] == store for at in named)
 
     async def unreadable(self, asked: _Asked) -> list[str]:
-        """The patterns of the protected properties that a user with these roles doesn't see."""
+        """Return the name patterns of the protected properties that a user with the roles in `items` can't read."""
         roles = frozenset(map(str.lower, _parsed(asked.items, list[str])))
         return self._config.protections.hidden_from(Identity("", "", roles))
 
     async def show(self, asked: _Asked) -> list[Document]:
-        """Images and members as this zone's API shows them, and the state of their data."""
+        """Return the images whose UUIDs are in `items` as this zone's API shows them, with their members and the state
+        of their data.
+        """
         return await for_each(self._shown, [str(uuid) for uuid in _parsed(asked.items, list[UUID])])
 
     async def _shown(self, uuid: str) -> Document:
@@ -220,7 +237,9 @@ class GlanceHandlers:
 
     @in_steps(Body.DATA)
     async def upload(self, request: web.Request) -> web.Response:
-        """Store a copy of an image's data; the answer is their location. The query is `Expected`."""
+        """Store the request's body as a copy of a Glance image's data, and respond with its location. The query has the
+        fields of `Expected`.
+        """
         uuid = str(_parsed(request.match_info["uuid"], UUID))
         expected = _parsed(dict(request.query), Expected)
         try:
@@ -238,8 +257,11 @@ class GlanceHandlers:
         ]
 
     async def refute(self, asked: _Asked) -> list[str]:
-        """Withhold the copy that a download of each image reads. An item is its UUID, and the sha512 of what was read;
-        the result is the problem."""
+        """Mark copies as corrupt after their download had the wrong hash, and return a description of each problem.
+
+        Each item is an image's UUID and the sha512 of the downloaded data. The local copy that a download reads is
+        marked.
+        """
         problems = []
         for uuid, sha512 in _parsed(asked.items, list[tuple[UUID, str]]):
             image = self._catalogue.get(self._store.read(), str(uuid))
@@ -288,5 +310,5 @@ def _parsed(value: object, kind: type[Parsed]) -> Parsed:
 
 
 def _spelled(image: Image) -> str:
-    """The UUID as Glance has it, whose database may tell upper from lower case."""
+    """Return the image's UUID in the letter case that Glance used, because Glance's database may be case-sensitive."""
     return image.get("spelling", image["uuid"])

@@ -1,4 +1,4 @@
-"""Operator socket: active images that can't be what their clients meant to send. It changes nothing."""
+"""Operator socket: a read-only search for active images whose data are empty or truncated."""
 
 import heapq
 import time
@@ -19,12 +19,12 @@ from zonegw.records import Image
 
 _PAGE_IMAGES = 256
 _PAGE_S = 5.0
-# Where the formats of Nova's snapshots, other than raw, name themselves.
+# The offset and magic bytes of each format that Nova's snapshots can have, except raw.
 _MAGIC = {"qcow2": (0, b"QFI\xfb"), "vmdk": (0, b"KDMV"), "vhdx": (0, b"vhdxfile"), "vdi": (64, b"\x7f\x10\xda\xbe")}
 
 
 class IncompleteHandlers:
-    """Handler of /data/incomplete."""
+    """Handler of /data/incomplete, which searches for active images with empty or truncated data."""
 
     def __init__(self, store: Store, catalogue: Catalogue, reader: Reader) -> None:
         self._store = store
@@ -35,8 +35,11 @@ class IncompleteHandlers:
         return [web.get("/data/incomplete", self.page)]
 
     async def page(self, request: web.Request) -> web.Response:
-        """{"incomplete", "suspect", "unreadable": lists of images; "checked", "elsewhere": counts; "next": the `after`
-        of the next page, or null}. Query: after=UUID."""
+        """Check one page of images for incomplete data, starting after the UUID in the query parameter `after`.
+
+        The response lists images under "incomplete", "suspect" and "unreadable". It counts the images that were
+        "checked", and those whose data are "elsewhere". "next" is the `after` for the next page, or null.
+        """
         try:
             start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
         except ValueError:

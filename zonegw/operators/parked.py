@@ -1,4 +1,4 @@
-"""Operator socket: parked writes."""
+"""Operator socket: the routes for parked writes, which the registry has refused (the dead-letter queue)."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ ROWS_MAX = 1000
 
 
 class ParkedHandlers:
-    """Handlers of /parked."""
+    """Handlers with which `zonegw parked` lists, shows, retries and discards parked writes."""
 
     def __init__(self, parked: ParkedWrites) -> None:
         self._parked = parked
@@ -51,7 +51,7 @@ def _position(request: web.Request) -> int:
 
 
 def number_of(request: web.Request, name: str, default: int) -> int:
-    """A whole number in the query. Raises BadRequest."""
+    """Return the query parameter `name` as a non-negative integer, or `default` if it is absent. Raises BadRequest."""
     text: Any = request.query.get(name, str(default))
     if not text.isascii() or not text.isdigit() or len(text) > 18:
         raise BadRequest(f"{name} must be a whole number, not {text!r:.60}")

@@ -1,8 +1,8 @@
-"""Use cases on parked writes: operators list, retry and discard them.
+"""The operations with which operators list, retry and discard parked writes.
 
-A chain is a parked write with the later ones that depend on it. It is retried or discarded as a whole. Steps that can't
-be undone, a second image or removed data, wait until it is certain that the registry has not applied the write after
-all.
+A chain is a parked write together with the later writes that depend on it. It is retried or discarded as a whole.
+Irreversible steps (creating a second image, removing data) wait until it is certain that the registry has not applied
+the write after all.
 """
 
 import asyncio
@@ -26,7 +26,10 @@ from zonegw.sync.retries import Retries
 
 
 class ParkedWrites:
-    """`confirmed` waits until the catalogue has everything that the registry has now."""
+    """Lists, retries and discards parked writes for operators.
+
+    `confirmed` waits until the catalogue has caught up with the registry's current state.
+    """
 
     def __init__(
         self,
@@ -48,11 +51,15 @@ class ParkedWrites:
     # Reads.
 
     def listed(self, after: int, rows: int) -> list[ParkedRow]:
-        """Parked writes after the position `after`, in order."""
+        """Return up to `rows` parked writes that follow the queue position `after`, in order."""
         return list(islice(self._queue.parked(self._store.committed(), after), rows))
 
     def shown(self, position: int) -> dict[str, Any]:
-        """A parked write with its "chain", at most `park_batch_max` writes, and the "registered" image, if any."""
+        """Return the details of the parked write at `position`. Raises NotFound.
+
+        "chain" has the later writes that depend on it, limited by `park_batch_max`. "registered" is the registry's
+        version of the image, if any.
+        """
         read = self._store.read()
         row = self._at(read, position)
         _, *chain = islice(self._queue.chain(read, row), self._batch_max)
@@ -66,7 +73,9 @@ class ParkedWrites:
         return row
 
     def _head(self, txn: Txn, position: int) -> ParkedRow:
-        """The parked write at `position`, which must be the first of its chain. Raises NotFound, Conflict."""
+        """Return the parked write at `position`. Raises NotFound, or Conflict if it depends on an earlier parked
+        write.
+        """
         row = self._at(txn, position)
         if self.retries.waits(txn, row):
             raise Conflict(f"position {position} depends on position {row['behind']}: use that one")
@@ -75,8 +84,11 @@ class ParkedWrites:
     # Retry.
 
     async def retry(self, position: int, *, new_uuid: bool = False) -> dict[str, Any]:
-        """Put the chain back into the queue, for an image with a new UUID if asked for. Returns its "uuid" and the
-        number of writes as "retried"."""
+        """Put a parked write and its dependent writes back into the write queue. With `new_uuid`, their image gets a
+        new UUID.
+
+        Returns the image's "uuid", and the number of writes as "retried".
+        """
         read = self._store.read()
         head = self._head(read, position)
         uuid = await self._renamed(head) if new_uuid else head["write"]["uuid"]
@@ -88,7 +100,9 @@ class ParkedWrites:
         return {"uuid": uuid, "retried": await self.retries.retry(head, uuid, staged if new_uuid else None)}
 
     async def _renamed(self, head: ParkedRow) -> str:
-        """A new UUID for the image of a parked create. Raises Conflict if that is not possible now."""
+        """Return a new UUID for retrying the parked create `head`. Raises Conflict if the image can't safely get one
+        now.
+        """
         command = head["write"]["command"]
         if command["op"] != "create_image":
             raise Conflict("only the create of an image can be retried with --new-uuid")
@@ -101,7 +115,7 @@ class ParkedWrites:
             raise Conflict("data of the image are being uploaded or imported: wait for the end")
         for place in _locations(self._queue.chain(read, head)):
             if owners.owner(read, place["key"]) not in (None, command["uuid"]):
-                # The database is an older copy, and the write was retried after it.
+                # The database was restored from an older copy, and the write was retried after that copy was made.
                 raise Conflict("the image's data belong to another image by now: discard the write")
         return str(uuid4())
 
@@ -125,8 +139,11 @@ class ParkedWrites:
     # Discard.
 
     async def discard(self, position: int, *, confirmed: bool = False) -> dict[str, Any]:
-        """Delete the chain, and the data that then belong to no image. Raises Conflict if there are such data, unless
-        that is `confirmed`. Returns the image's "uuid" and the number of writes as "discarded"."""
+        """Delete a parked write, its dependent writes, and the image data that then belong to no image.
+
+        Raises Conflict if the writes have added data, unless `confirmed` is set. Returns the image's "uuid", and the
+        number of writes as "discarded".
+        """
         head = self._head(self._store.read(), position)
         has_data = next(_locations(self._queue.chain(self._store.read(), head)), None) is not None
         if has_data and not confirmed:
@@ -138,7 +155,10 @@ class ParkedWrites:
         return {"uuid": head["write"]["uuid"], "discarded": discarded}
 
     def _drop(self, head: ParkedRow) -> int:
-        """Delete the chain in one transaction: without its head, the rest could be retried for another image."""
+        """Delete the parked write `head` and its dependent writes, and return their number.
+
+        This takes one transaction, because without `head` the remaining writes could be retried for another image.
+        """
         uuid = head["write"]["uuid"]
         with self._store.transaction() as txn:
             parking.check_complete(txn, self._queue, self._catalogue, head)
@@ -162,7 +182,7 @@ class ParkedWrites:
 
 
 def _locations(rows: Iterable[ParkedRow]) -> Iterator[Location]:
-    """Where the writes have put data."""
+    """Yield the data locations that these parked writes add to their images."""
     for row in rows:
         command = row["write"]["command"]
         if command["op"] == "update_image":

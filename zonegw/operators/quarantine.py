@@ -1,4 +1,4 @@
-"""Operator socket: records that this gateway could not process and has set aside."""
+"""Operator socket: the quarantine, which holds records that this gateway could not process."""
 
 from collections.abc import Callable
 from typing import Any
@@ -13,12 +13,14 @@ from zonegw.sync.feed_consumer import FeedConsumer
 
 
 class QuarantineHandlers:
-    """Handlers of /quarantine."""
+    """Handlers with which `zonegw quarantine` lists and retries quarantined records.
+
+    The callbacks in `wake` make the background tasks check their tables again after a retry.
+    """
 
     def __init__(
         self, store: Store, quarantine: Quarantine, feed: FeedConsumer, wake: list[Callable[[], None]]
     ) -> None:
-        """`wake` has the tasks look at their tables again."""
         self._store = store
         self._quarantine = quarantine
         self._feed = feed
@@ -33,7 +35,9 @@ class QuarantineHandlers:
         return json_response({"records": rows, "count": self._quarantine.count(read)})
 
     async def retry(self, request: web.Request) -> web.Response:
-        """Process the images again, and put the rows of tables back for the tasks that failed with them."""
+        """Retry all quarantined records: process the changefeed's images again, and return other rows to their tables
+        for the background tasks.
+        """
         before = self._quarantine.count(self._store.read())
         self._feed.retry_set_aside()
         self._quarantine.put_back()
@@ -48,5 +52,5 @@ def _shown(row: QuarantineRow) -> dict[str, Any]:
     try:
         data = None if row["data"] is None else unpack(row["data"])
     except ValueError:
-        data = row["data"]  # damaged
+        data = row["data"]  # corrupt, so it is shown undecoded
     return {**row, "data": data}

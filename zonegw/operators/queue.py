@@ -17,7 +17,7 @@ RENUMBERED_SHOWN = 100
 
 
 class QueueHandlers:
-    """Handlers of /queue and /ids."""
+    """Handlers of /queue and /ids, which report the pending writes and the supply of image numbers."""
 
     def __init__(self, store: Store, queue: WriteQueue, ids: IdPool, retries: Retries) -> None:
         self._store = store

@@ -1,4 +1,6 @@
-"""Operator socket: what only this gateway has, image by image, for `zonegw queue export`. It changes nothing."""
+"""Operator socket: read-only access to the writes and image data that exist only in this zone, for `zonegw queue
+export`.
+"""
 
 import heapq
 from itertools import groupby
@@ -39,7 +41,9 @@ _RESERVED_PREFIX = "os_glance"
 
 
 class SalvageHandlers:
-    """Handlers of /salvage."""
+    """Handlers of /salvage, from which `zonegw queue export` reads the writes and image data that exist only in this
+    zone.
+    """
 
     def __init__(self, store: Store, catalogue: Catalogue, queue: WriteQueue, own: OwnStores, limits: Limits) -> None:
         self._store = store
@@ -52,8 +56,12 @@ class SalvageHandlers:
         return [web.get("/salvage", self.page), web.get("/salvage/{store}/{key}", self.data, allow_head=False)]
 
     async def page(self, request: web.Request) -> web.Response:
-        """{"images", "next": the `after` of the next page, or null}. Query: after=UUID; all=true also for images that
-        have a copy in another zone. A page may be empty before the end: it reads about `list_chunk_rows` rows."""
+        """List one page of the images that have pending or parked writes, or whose data are only in this zone.
+
+        The query has `after=UUID`, and `all=true` to include data that another zone has too. The response has "images"
+        and "next", which is the `after` for the next page, or null. A page scans about `list_chunk_rows` rows, so it
+        may be empty before the end.
+        """
         try:
             start = key_of(request.query["after"]) + b"\xff" * 9 if "after" in request.query else b""
         except ValueError:
@@ -75,7 +83,11 @@ class SalvageHandlers:
         return json_response({"images": images, "next": None})
 
     def _document(self, read: Txn, uuid: str) -> dict[str, Any]:
-        """`image` is None for a deleted one. `copies` are its data in this zone; `alone`: no other zone has any."""
+        """Return the export record of an image: its metadata, its pending and parked writes, and its `copies` in this
+        zone.
+
+        `image` is None if it is deleted. `alone` is true if no other zone, except retired ones, has an active copy.
+        """
         positions = self._catalogue.pending_positions(read, uuid, 0, self._queue.highest_position(read))
         pending = [write.row() for position in positions if (write := self._queue.get(read, position)) is not None]
         parked = list(self._queue.parked_of(read, uuid))
@@ -85,7 +97,7 @@ class SalvageHandlers:
             image = create["image"]  # readers see the registry's image, which may be another tenant's
         locations = [] if image is None else image["locations"]
         staged = read.row("staged", key_of(uuid))
-        # Data that the registry never took come first: they are nowhere else.
+        # Locations that the registry never accepted come first, because their data are nowhere else.
         named = [*_added([*pending, *(row["write"] for row in parked)]), *locations, *([staged] if staged else ())]
         copies = {at["key"]: at for at in named if self._is_here(read, uuid, at)}
         ending = {self._own.zone, *zone_end.retired_zones(read)}
@@ -104,7 +116,7 @@ class SalvageHandlers:
         return location["zone"] == self._own.zone and is_valid(key) and owners.owner(read, key) in (None, uuid)
 
     async def data(self, request: web.Request) -> web.StreamResponse:
-        """The data of one of the `copies`."""
+        """Respond with the image data that the path's data store holds under the path's key."""
         store = request.match_info["store"]
         key = request.match_info["key"]
         found = await self._own.find_in(store, key) if is_valid(key) else None
@@ -119,7 +131,7 @@ def _added(writes: list[PendingWriteRow]) -> list[Location]:
 
 
 def _create_request(image: Image) -> dict[str, Any]:
-    """The body of a `POST /v2/images` that makes an image like this one."""
+    """Return the body of a `POST /v2/images` that recreates this image's settable attributes and properties."""
     fields: dict[str, Any] = {**image}
     properties = {name: value for name, value in image["properties"].items() if not name.startswith(_RESERVED_PREFIX)}
     return properties | {name: fields[name] for name in _SETTABLE if fields[name] is not None}

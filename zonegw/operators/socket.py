@@ -1,4 +1,4 @@
-"""The Unix socket in the data directory, which only the owner of the directory can open."""
+"""The operator socket: a Unix socket in the data directory, which only the gateway's user and root can open."""
 
 import contextlib
 import os
@@ -12,8 +12,11 @@ _DESCRIPTORS = Path("/proc/self/fd")
 
 
 def listen(directory: Path) -> socket.socket:
-    """A listening socket in `directory`. It replaces one that a killed gateway left; the lock of the store guarantees
-    that no other gateway uses it."""
+    """Create the operator socket in `directory`, and listen on it.
+
+    It replaces a socket that a killed gateway left behind. The metadata store's lock guarantees that no other gateway
+    uses it.
+    """
     (directory / SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     try:
@@ -29,7 +32,9 @@ def listen(directory: Path) -> socket.socket:
 
 @contextlib.contextmanager
 def address_of(directory: Path) -> Iterator[str]:
-    """A path of the socket that is short enough for a socket address, which has at most 108 bytes."""
+    """Yield a path to the operator socket in `directory` that fits into a socket address, which has at most 108
+    bytes.
+    """
     plain = str(directory / SOCKET)
     if len(os.fsencode(plain)) < 100:
         yield plain

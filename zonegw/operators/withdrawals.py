@@ -1,4 +1,4 @@
-"""Operator socket: withdraw an image in this zone only."""
+"""Operator socket: withdrawals, which stop this zone from serving an image without affecting other zones."""
 
 from typing import Protocol
 from uuid import UUID
@@ -14,13 +14,13 @@ from zonegw.operators.app import json_object, json_response
 
 
 class OtherGateways(Protocol):
-    """Tells which other gateways of a group may still serve a withdrawn image."""
+    """Reports which other gateways of a group may still serve an image that an operator has withdrawn."""
 
     async def find_unaware_of_withdrawals(self) -> list[str]: ...
 
 
 class WithdrawalHandlers:
-    """Handlers of /data/withdrawals."""
+    """Handler of /data/withdrawals, with which an operator stops or resumes serving an image in this zone."""
 
     def __init__(self, db: Database, prefetch: Prefetch, others: OtherGateways | None) -> None:
         self._db = db
@@ -31,7 +31,7 @@ class WithdrawalHandlers:
         return [web.post("/data/withdrawals", self.change)]
 
     async def change(self, request: web.Request) -> web.Response:
-        """Begin or end a withdrawal. The body is {"image": UUID, "withdrawn": true or false}."""
+        """Stop or resume serving an image in this zone. The body is {"image": UUID, "withdrawn": true or false}."""
         body = await json_object(request)
         try:
             uuid = str(UUID(str(body.get("image")).strip()))

@@ -71,7 +71,8 @@ class Background:
             except Exception as raised:
                 if is_fatal(raised):
                     raise
-                if (task := asyncio.current_task()) is not None and task.cancelling():
+                task = asyncio.current_task()
+                if task is not None and task.cancelling():
                     raise asyncio.CancelledError from raised  # the task's cleanup failed
                 error = raised
             if self.failure(name) is None:

@@ -53,7 +53,8 @@ class FairQueue:
         This never overtakes a waiter: if a slot is free for the project, none of its requests is waiting.
         """
         is_taken = self._places.take_if_free(project)
-        self.running += is_taken
+        if is_taken:
+            self.running += 1
         return is_taken
 
     async def take(self, project: str) -> None:
@@ -82,7 +83,10 @@ class FairQueue:
     def give_back(self, project: str) -> None:
         self._places.give_back(project)
         self.running -= 1
-        while self._lines and (chosen := next(filter(self._places.free_for, self._lines), None)) is not None:
+        while self._lines:
+            chosen = next(filter(self._places.free_for, self._lines), None)
+            if chosen is None:
+                break
             granted = next(iter(self._lines[chosen]))
             if not granted.cancelled():
                 self._grant(chosen)

@@ -185,7 +185,8 @@ class GatewayMetrics(PeerMetrics):
         """Count a request to the Images API v1 by client program; after `programs_max` programs the others share one
         label."""
         product = _PRODUCT.match(user_agent)
-        self.v1_requests.labels(_bounded(product[0] if product else "unknown", self._user_agents, programs_max)).inc()
+        label = _bounded(product[0] if product else "unknown", self._user_agents, programs_max)
+        self.v1_requests.labels(label).inc()
 
     def count_fetch(self, zone: str, received_bytes: int, has_failed: bool) -> None:
         """Count a completed or failed fetch of image data from `zone`."""

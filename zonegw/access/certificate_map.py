@@ -20,13 +20,16 @@ class CertificateMap(IdMap):
 
     def shown(self, image: Image) -> Image:
         """Translate an image's certificate ID to this zone's ID. Return the same object if nothing changes."""
-        if self._outward and (local := self._outward.get(image["properties"].get(CERTIFICATE_PROPERTY))):
+        if not self._outward:
+            return image
+        if local := self._outward.get(image["properties"].get(CERTIFICATE_PROPERTY)):
             return image | {"properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
         return image
 
     def taken(self, properties: dict[str, Any]) -> dict[str, Any]:
         """Translate the certificate ID in a new image's unvalidated properties to the catalogue's ID."""
-        if not isinstance(sent := properties.get(CERTIFICATE_PROPERTY), str):
+        sent = properties.get(CERTIFICATE_PROPERTY)
+        if not isinstance(sent, str):
             return properties
         return properties | {CERTIFICATE_PROPERTY: self.inward(sent)}
 
@@ -34,7 +37,8 @@ class CertificateMap(IdMap):
         """Translate the certificate ID in an unvalidated update of `image` to the catalogue's ID.
 
         A client that writes back what it has read leaves the stored ID as it is, even if the map is wrong."""
-        if not isinstance(sent := values.get(_IN_UPDATE), str):
+        sent = values.get(_IN_UPDATE)
+        if not isinstance(sent, str):
             return values
         stored = image["properties"].get(CERTIFICATE_PROPERTY)
         return values | {_IN_UPDATE: stored if sent == self.outward(stored) else self.inward(sent)}

@@ -58,7 +58,9 @@ class Policy:
 
     def reload(self, fresh: "Policy") -> None:
         """Replace this policy's rules with those of `fresh`, and clear the cached decisions."""
-        self.file, self.directories, self._rules = fresh.file, fresh.directories, fresh._rules
+        self.file = fresh.file
+        self.directories = fresh.directories
+        self._rules = fresh._rules
         self.version += 1
         self._decide.cache_clear()
         self._decide_by_access.cache_clear()
@@ -96,6 +98,7 @@ class Policy:
             self.require(_ASKED_FIRST[action], who, image)
         if self.allows(action, who, image):
             return
-        if image is not None and (uuid := image.get("uuid")) and not self.allows("get_image", who, image):
+        uuid = None if image is None else image.get("uuid")
+        if uuid and not self.allows("get_image", who, image):
             raise NotFound(f"No image found with ID {uuid}")
         raise Forbidden(message or f"You are not authorized to complete {action} action.")

@@ -87,7 +87,8 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
         warn(f"policy.dirs: a file is ignored: {cause_of(error)}")
     except ConfigError as error:
         warn(error.problems[0])
-    named = sorted(known.intersection(re.findall(r"(?m)(?:^|[{,])\W*?(\w+)\W? *[:=]", re.sub("#.*", "", text))))
+    without_comments = re.sub("#.*", "", text)
+    named = sorted(known.intersection(re.findall(r"(?m)(?:^|[{,])\W*?(\w+)\W? *[:=]", without_comments)))
     if named:
         warn(at(file, None, f"until this file is corrected, these rules allow nothing: {', '.join(named)}"))
     return {name: Written(name, UNREADABLE, file, is_extra=True) for name in named}

@@ -102,7 +102,8 @@ class Rules:
         if not isinstance(rule, str):
             problem = f'it must be a rule, for example {_EXAMPLE}, "@" for all clients or "!" for none'
         elif str(_parsed(rule)) == "!" and rule.strip("() \n") != "!":
-            odd = f", and has {name}" if (name := odd_character(rule)) else ""
+            character = odd_character(rule)
+            odd = f", and has {character}" if character else ""
             problem = f"{rule!r} is no rule of oslo.policy{odd}; {_better_rule(rule)}"
         else:
             return _parsed(_BARE_WORD.sub(rf"\1{WORD}:\2", rule))
@@ -137,7 +138,8 @@ class Rules:
         name = written.name
         if term.match not in self._checks:
             is_error = any(one is term for one in _terms(self._checks[name], under_not=False))
-            hint = f", or write rule:{near}" if (near := nearest(term.match, self._checks)) else ""
+            near = nearest(term.match, self._checks)
+            hint = f", or write rule:{near}" if near else ""
             self._report(written, f"{term} is not defined: define it{hint}", is_error=is_error)
         elif name in self._reached(term.match, under_not=True):
             is_error = name in self._reached(name, under_not=False)
@@ -166,7 +168,8 @@ class Rules:
         for name in sorted(written.keys() - {*used, *DEFAULTS, *ONLY_IN_GLANCE}):
             word = re.sub(r"[- ]", "_", plain(name).strip("\"' ").rpartition(":")[2])
             forms = (word, f"{word}_image", word.removesuffix("_image"), "_".join(reversed(word.split("_"))))
-            meant = next(filter(None, (nearest(form, [*DEFAULTS, *ONLY_IN_GLANCE], _SLIP) for form in forms)), None)
+            candidates = (nearest(form, [*DEFAULTS, *ONLY_IN_GLANCE], _SLIP) for form in forms)
+            meant = next(filter(None, candidates), None)
             if meant and meant in DEFAULTS and meant not in written:
                 self._checks[meant] = oslo.AndCheck([self._checks[meant], self._checks[name]])
                 effect = f"; did you mean {meant}? That action now needs both its default rule and this one"
@@ -246,8 +249,14 @@ def _why_broken(term: Check) -> str | None:
     if kind in _KINDS or _constant(kind) is not None:
         return None
     if _FIELD.match(kind) or kind in ATTRIBUTES:
-        left = match if match in CREDENTIALS or _constant(match) else "project_id" if "%" in match else repr(match)
-        return f"has a field on the left side; did you mean {left}:{kind if '%' in kind else f'%({kind})s'}?"
+        if match in CREDENTIALS or _constant(match):
+            left = match
+        elif "%" in match:
+            left = "project_id"
+        else:
+            left = repr(match)
+        right = kind if "%" in kind else f"%({kind})s"
+        return f"has a field on the left side; did you mean {left}:{right}?"
     if _FIELD.match(match) and not nearest(kind, _KINDS):
         return f"names no credential; did you mean '{kind}':{match}?"
     return f"names no credential; {advice(kind, _KINDS)}"

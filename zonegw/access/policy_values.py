@@ -68,7 +68,8 @@ def credentials(who: Identity) -> dict[str, Any]:
     if service is not None or not who.service_roles:
         found["service_user_id"] = service.user if service else None
         found["service_project_id"] = (service.project or None) if service else None
-        if scope := service.scope if service else Scope():
+        scope = service.scope if service else Scope()
+        if scope:
             found["service_user_domain_id"] = scope.user_domain_id
             found["service_project_domain_id"] = scope.project_domain_id
     return found
@@ -115,7 +116,12 @@ def _of_image(names: Iterable[str], who: Identity, image: Access) -> dict[str, A
     row: Mapping[str, Any] = image
     found: dict[str, Any] = {}
     for name in names:
-        source, key = (row, _RENAMED.get(name, name)) if name in ATTRIBUTES else (row.get("properties", {}), name)
+        if name in ATTRIBUTES:
+            source = row
+            key = _RENAMED.get(name, name)
+        else:
+            source = row.get("properties", {})
+            key = name
         if name in ("member", "member_id"):
             is_guest = image["visibility"] == "shared" and image["owner"] != who.project and may_see(who, image)
             found[name] = who.project if is_guest else None

@@ -67,10 +67,10 @@ class PropertyProtections:
 
     def reads_all(self, who: Identity) -> bool:
         """Return whether `who` is certain to be allowed to read every property, whatever its name."""
-        return not self._protections or (
-            any(one.pattern.pattern == ".*" for one in self._protections)
-            and all(_has(who, one.roles["read"]) for one in self._protections)
-        )
+        if not self._protections:
+            return True
+        covers_all_names = any(one.pattern.pattern == ".*" for one in self._protections)
+        return covers_all_names and all(_has(who, one.roles["read"]) for one in self._protections)
 
     def hidden_from(self, who: Identity) -> list[str]:
         """Return the name patterns of the properties that other roles may read, but `who` may not."""
@@ -100,7 +100,8 @@ def _has(who: Identity, roles: frozenset[str]) -> bool:
 
 def _protection(row: Any, key: str) -> _Protection:
     keys = ("pattern", *OPERATIONS)
-    if isinstance(row, dict) and (unknown := [name for name in row if name not in keys]):
+    unknown = [name for name in row if name not in keys] if isinstance(row, dict) else []
+    if unknown:
         raise ConfigError(*(f"{key}.{name} is not a known key; {advice(name, keys)}" for name in unknown))
     if not isinstance(row, dict) or len(row) != len(keys):
         raise ConfigError(f"{key} needs exactly the keys {', '.join(keys)}")

@@ -85,7 +85,8 @@ def _policy(value: Any, _key: str, base: Path) -> Policy:
         directories = None if listed is None else [path_of(one, "policy.dirs", base) for one in listed]
     except ValueError:
         raise ConfigError("policy.file must be a path, and policy.dirs a list of paths") from None
-    if not isinstance(is_new := rules.pop("enforce_new_defaults", True), bool):
+    is_new = rules.pop("enforce_new_defaults", True)
+    if not isinstance(is_new, bool):
         raise ConfigError("policy.enforce_new_defaults must be true or false, without quotes")
     return Policy(rules, file, directories, enforce_new_defaults=is_new)
 
@@ -392,9 +393,11 @@ class Config:
         Ceph can't clone.
         """
         rules = self.cache.prefetch
+        if rules is None:
+            return None
         own = [store for store in self.stores if store.zone is None]
-        if rules is None or rules.store is not None or not own:
-            return None if rules is None else rules.store
+        if rules.store is not None or not own:
+            return rules.store
         default = next((store for store in own if store.default), own[0])
         return default.name if isinstance(default, RbdConfig) else None
 

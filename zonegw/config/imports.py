@@ -97,15 +97,16 @@ class ImportRules:
         require(
             *(
                 (
-                    0 < len(name) <= 255
-                    and "\0" not in name + value
-                    and len(value.encode()) <= 65_535
-                    and name not in _ATTRIBUTES
-                    and not name.startswith("os_glance"),
-                    f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 "
-                    "characters, with a value "
-                    "of less than 64 KiB",
+                    _can_inject(name, value),
+                    f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 characters, "
+                    "with a value of less than 64 KiB",
                 )
                 for name, value in self.inject.items()
             )
         )
+
+
+def _can_inject(name: str, value: str) -> bool:
+    is_storable = 0 < len(name) <= 255 and "\0" not in name + value and len(value.encode()) <= 65_535
+    is_custom = name not in _ATTRIBUTES and not name.startswith("os_glance")
+    return is_storable and is_custom

@@ -81,7 +81,8 @@ class QuotaRules(ProjectQuotas):
 
     def __post_init__(self) -> None:
         for typed in self.projects:
-            if (meant := keystone_form(typed)) and meant != typed:
+            meant = keystone_form(typed)
+            if meant and meant != typed:
                 is_alone = meant not in self.projects and self.spellings.setdefault(meant, typed) == typed
                 effect = "write that" if is_alone else "another table has that ID, and holds for it: merge them"
                 warn(f"quotas.projects.{printable(typed)} is read as {meant}; {effect}")

@@ -38,7 +38,10 @@ def proxy_for(url: URL) -> URL | None:
     password.
     """
     name = next((name for name in (f"{url.scheme}_proxy", "all_proxy") if _variable(name)), None)
-    if name is None or any(_covers(entry, url) for entry in _variable("no_proxy").lower().replace(",", " ").split()):
+    if name is None:
+        return None
+    exemptions = _variable("no_proxy").lower().replace(",", " ").split()
+    if any(_covers(entry, url) for entry in exemptions):
         return None
     text = _variable(name)
     with contextlib.suppress(ValueError):

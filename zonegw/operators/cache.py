@@ -42,7 +42,8 @@ class CacheHandlers:
         """
         fetching = {fetch.uuid: fetch.received for fetch in self._cache.fetching().values()}
         known = {image.uuid: image for image in self._cached.all()}
-        rows = [self._row(uuid, fetching.get(uuid)) for uuid in [*known, *(u for u in fetching if u not in known)]]
+        uuids = [*known, *(uuid for uuid in fetching if uuid not in known)]
+        rows = [self._row(uuid, fetching.get(uuid)) for uuid in uuids]
         unknown = {key: size for key, size in self._cache.files().items() if self._cached.of(key) is None}
         rows += [
             _described(None, size, "cached", last_used_us=self._cache.last_used_us(key))
@@ -56,9 +57,16 @@ class CacheHandlers:
         image = self._images.catalogue.get(self._images.store.read(), uuid)
         known = self._cached.get(uuid)
         key = known.key if known else None
-        uncached = "stored" if image and prefetched.in_zone(image, self._images.zone) else "missing"
-        state = "fetching" if received is not None else "cached" if key else uncached
-        size = known.size if known else image["size"] if image else None
+        is_stored = image and prefetched.in_zone(image, self._images.zone)
+        if received is not None:
+            state = "fetching"
+        elif key:
+            state = "cached"
+        else:
+            state = "stored" if is_stored else "missing"
+        size = image["size"] if image else None
+        if known:
+            size = known.size
         return _described(
             uuid,
             size,

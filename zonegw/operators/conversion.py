@@ -18,7 +18,9 @@ class ConversionHandlers:
 
     async def begin(self, request: web.Request) -> web.Response:
         """Start converting the images of a data store to or from deduplicated form. The body is {"store": NAME}."""
-        return json_response(asdict(self._conversion.begin(str((await json_object(request)).get("store")))))
+        body = await json_object(request)
+        progress = self._conversion.begin(str(body.get("store")))
+        return json_response(asdict(progress))
 
     async def progress(self, request: web.Request) -> web.Response:
         if self._conversion.progress is None:

@@ -80,7 +80,8 @@ class DataHandlers:
         """
         _, held = await self._held.release(None)
         read = self._images.store.read()
-        lost = [row for key, _ in read.scan("unseen") if (row := unregistered.row_of(read, uuid_text(key)))]
+        unseen_rows = (unregistered.row_of(read, uuid_text(key)) for key, _ in read.scan("unseen"))
+        lost = [row for row in unseen_rows if row]
         document = {"images": list(map(self._row, self._trash.all(read))), "held": list(map(_held, held))}
         return json_response(document | {"unregistered": list(map(_unregistered, lost))})
 
@@ -115,15 +116,16 @@ class DataHandlers:
         Without this check, the registry would refuse the new image only after it has replaced the retained copy.
         """
         trashed = self._trash.get(self._images.store.read(), uuid)
-        if trashed is None or (owner := trashed["image"]["owner"]) is None or not self._registry.up:
+        if trashed is None:
+            return
+        owner = trashed["image"]["owner"]
+        if owner is None or not self._registry.up:
             return
         project = await self._registry.project(owner)
         images = project["images"] + 1
         size = project["bytes"] + (trashed["image"]["size"] or 0)
-        if any(
-            most is not None and used > most
-            for used, most in ((images, project["images_max"]), (size, project["bytes_max"]))
-        ):
+        usage = ((images, project["images_max"]), (size, project["bytes_max"]))
+        if any(limit is not None and used > limit for used, limit in usage):
             raise QuotaExceeded(f"project {owner} has no quota left for the image: raise it with `raftreg project set`")
 
     async def purge(self, request: web.Request) -> web.Response:
@@ -156,7 +158,8 @@ class DataHandlers:
         if self._trash.get(self._images.store.read(), uuid) is not None:
             raise NotFound(f"image {uuid} is deleted: `zonegw data deleted purge` removes its data")
         image = self._images.find_committed(operator.who, uuid)
-        if not (stores := sorted({store_name(at) for at in image["locations"] if at["zone"] == self._images.zone})):
+        stores = sorted({store_name(at) for at in image["locations"] if at["zone"] == self._images.zone})
+        if not stores:
             raise NotFound(f"this zone has no copy of image {uuid}")
         for store in stores:
             await self._image_data.remove_copy(operator, uuid, store, by_operator=True)

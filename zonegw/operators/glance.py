@@ -135,21 +135,20 @@ class GlanceHandlers:
         which some of these objects are named.
         """
         read = self._store.read()
-        zone = self._config.zone
-        rows = islice(read.scan("catalogue", asked.after.bytes + b"\x00" if asked.after else b""), _PAGE_IMAGES)
+        start = asked.after.bytes + b"\x00" if asked.after else b""
+        rows = islice(read.scan("catalogue", start), _PAGE_IMAGES)
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
-        return [
-            {
-                "uuid": _spelled(image),
-                "is_of_zone": zone in (image["home_zone"], *image.get("imported", ())),
-                "objects": [(at["store"], keys.name_of(at["key"])) for at in self._adopted(image)],
-                "named_after_others": [
-                    name for at in self._adopted(image) if (name := namesake(at["key"])) != image["uuid"]
-                ],
-            }
-            for image in images
-            if image is not None
-        ]
+        return [self._catalogue_entry(image) for image in images if image is not None]
+
+    def _catalogue_entry(self, image: Image) -> Document:
+        adopted = self._adopted(image)
+        names = [namesake(location["key"]) for location in adopted]
+        return {
+            "uuid": _spelled(image),
+            "is_of_zone": self._config.zone in (image["home_zone"], *image.get("imported", ())),
+            "objects": [(location["store"], keys.name_of(location["key"])) for location in adopted],
+            "named_after_others": [name for name in names if name != image["uuid"]],
+        }
 
     def _adopted(self, image: Image) -> list[Location]:
         return [at for at in image["locations"] if at["zone"] == self._config.zone and keys.is_adopted(at["key"])]

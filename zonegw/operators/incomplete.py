@@ -80,7 +80,8 @@ class IncompleteHandlers:
                 return
         page["checked"] += 1
         if why:
-            page["suspect" if size and image["disk_format"] == "raw" else "incomplete"].append(_row(image, why))
+            verdict = "suspect" if size and image["disk_format"] == "raw" else "incomplete"
+            page[verdict].append(_row(image, why))
 
     async def _other_format(self, image: Image) -> str | None:
         at, magic = _MAGIC[str(image["disk_format"])]

@@ -27,7 +27,9 @@ class ParkedHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        rows = self._parked.listed(number_of(request, "after", 0), min(number_of(request, "limit", ROWS_MAX), ROWS_MAX))
+        after = number_of(request, "after", 0)
+        limit = min(number_of(request, "limit", ROWS_MAX), ROWS_MAX)
+        rows = self._parked.listed(after, limit)
         return json_response({"parked": rows, "retrying": self._parked.retries.under_way()})
 
     async def show(self, request: web.Request) -> web.Response:

@@ -165,9 +165,8 @@ class ParkedWrites:
             if self._queue.parked_at(txn, head["write"]["position"]) is None:
                 return 0
             rows = list(self._queue.chain(txn, head))
-            is_registered = self._catalogue.registered(txn, uuid) is not None and not self.retries.names_another(
-                txn, head
-            )
+            registered = self._catalogue.registered(txn, uuid)
+            is_registered = registered is not None and not self.retries.names_another(txn, head)
             for row in rows:
                 self._queue.unpark(txn, PendingWrite(**row["write"]))
             self._catalogue.remove_patches(txn, uuid, [row["write"]["position"] for row in rows])

@@ -75,7 +75,9 @@ class SalvageHandlers:
         for key, _ in groupby(keys):
             uuid = str(UUID(bytes=key))
             document = self._document(read, uuid)
-            if document["pending"] or document["parked"] or (document["copies"] and (everything or document["alone"])):
+            has_writes = document["pending"] or document["parked"]
+            has_data_to_export = document["copies"] and (everything or document["alone"])
+            if has_writes or has_data_to_export:
                 images.append(document)
             rows += 1 + len(document["pending"]) + len(document["parked"])
             if rows >= self._limits.list_chunk_rows:
@@ -98,7 +100,10 @@ class SalvageHandlers:
         locations = [] if image is None else image["locations"]
         staged = read.row("staged", key_of(uuid))
         # Locations that the registry never accepted come first, because their data are nowhere else.
-        named = [*_added([*pending, *(row["write"] for row in parked)]), *locations, *([staged] if staged else ())]
+        writes = [*pending, *(row["write"] for row in parked)]
+        named = [*_added(writes), *locations]
+        if staged:
+            named.append(staged)
         copies = {at["key"]: at for at in named if self._is_here(read, uuid, at)}
         ending = {self._own.zone, *zone_end.retired_zones(read)}
         return {

@@ -48,7 +48,8 @@ class WithdrawalHandlers:
                 raise NotFound(f"image {uuid} is not withdrawn in this zone")
             txn.after_commit(self._prefetch.scan)
         await self._db.store.durable()
-        if is_withdrawn and self._others and (unaware := await self._others.find_unaware_of_withdrawals()):
+        unaware = await self._others.find_unaware_of_withdrawals() if is_withdrawn and self._others else []
+        if unaware:
             raise Conflict(
                 f"the withdrawal is stored, but these gateways may still serve the image: {', '.join(unaware)}. "
                 "They are unreachable or older than release 0.5.0: stop, reconnect or upgrade them"

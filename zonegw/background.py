@@ -78,10 +78,10 @@ class Background:
             if self.failure(name) is None:
                 backoff.reset()
             delay_s = backoff.next_s()
-            self._note(name, error, delay_s)
+            self._record_failure(name, error, delay_s)
             await asyncio.sleep(delay_s)
 
-    def _note(self, name: str, error: Exception, delay_s: float) -> None:
+    def _record_failure(self, name: str, error: Exception, delay_s: float) -> None:
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         before = self.failure(name)
@@ -94,10 +94,14 @@ class Background:
 
     def failure(self, name: str) -> Failure | None:
         """Return a task's latest failure, or None if it never failed or has since run for `task_restart_max_s`."""
-        found = self._failures.get(name)
-        return found if found is not None and time.monotonic() < found.until else None
+        latest = self._failures.get(name)
+        return latest if latest is not None and time.monotonic() < latest.until else None
 
     def failures(self) -> dict[str, str]:
         """Return a description of each recent task failure, by task name, for the gateway's status."""
-        found = {name: self.failure(name) for name in self._failures}
-        return {name: f"failed {one.count} times: {one.error}" for name, one in found.items() if one is not None}
+        by_task = {name: self.failure(name) for name in self._failures}
+        return {
+            name: f"failed {failure.count} times: {failure.error}"
+            for name, failure in by_task.items()
+            if failure is not None
+        }

@@ -24,7 +24,7 @@ from raftreg.service.causes import cause_of
 from raftreg.service.settings import ConfigError as ConfigError
 
 
-def _described(cause: BaseException) -> str:
+def _describe_cause(cause: BaseException) -> str:
     """Describe an exception for operators, prefixed with the unreachable host and port if the exception has them."""
     host = getattr(cause, "host", None)
     port = getattr(cause, "port", None)
@@ -46,7 +46,7 @@ class GatewayError(Exception):
     def __init__(
         self, message: str, *, cause: BaseException | str | None = None, retry_after_s: int | None = None
     ) -> None:
-        self.cause = _described(cause) if isinstance(cause, BaseException) else cause or ""
+        self.cause = _describe_cause(cause) if isinstance(cause, BaseException) else cause or ""
         super().__init__(f"{message}: {self.cause}" if self.cause else message)
         self.message = message
         self.retry_after_s = retry_after_s

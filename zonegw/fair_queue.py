@@ -36,23 +36,23 @@ class FairQueue:
         self.what = what
         self.running = self.waiting = 0
         _QUEUES.add(self)
-        self._places = Shares(places)
-        self._room = Shares(WAITING_MAX)
+        self._slots = Shares(places)
+        self._waiting_shares = Shares(WAITING_MAX)
         # The waiters of each project. The project that is served next comes first.
-        self._lines: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
+        self._waiters: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
 
     def place(self, project: str | None) -> AbstractAsyncContextManager[None]:
         """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable
         at once if the queue is full.
         """
-        return _Place(self, project or "")
+        return _Slot(self, project or "")
 
     def take_if_free(self, project: str) -> bool:
         """Take a slot if the project can have one without waiting, and return whether it did.
 
         This never overtakes a waiter: if a slot is free for the project, none of its requests is waiting.
         """
-        is_taken = self._places.take_if_free(project)
+        is_taken = self._slots.take_if_free(project)
         if is_taken:
             self.running += 1
         return is_taken
@@ -63,13 +63,13 @@ class FairQueue:
         """
         if self.take_if_free(project):
             return None
-        if not self._room.free_for(project):
+        if not self._waiting_shares.free_for(project):
             raise Unavailable(f"too many {self.what} are waiting; try again later")
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._lines.setdefault(project, OrderedDict())[granted] = None
+        self._waiters.setdefault(project, OrderedDict())[granted] = None
         self.waiting += 1
         try:
-            with self._room.taken(project):
+            with self._waiting_shares.taken(project):
                 return await granted
         except asyncio.CancelledError:
             if granted.cancelled():
@@ -81,28 +81,28 @@ class FairQueue:
             self.waiting -= 1
 
     def give_back(self, project: str) -> None:
-        self._places.give_back(project)
+        self._slots.give_back(project)
         self.running -= 1
-        while self._lines:
-            chosen = next(filter(self._places.free_for, self._lines), None)
+        while self._waiters:
+            chosen = next(filter(self._slots.free_for, self._waiters), None)
             if chosen is None:
                 break
-            granted = next(iter(self._lines[chosen]))
+            granted = next(iter(self._waiters[chosen]))
             if not granted.cancelled():
                 self._grant(chosen)
                 granted.set_result(None)
-                self._lines[chosen] = self._lines.pop(chosen)
+                self._waiters[chosen] = self._waiters.pop(chosen)
             self._leave(chosen, granted)
 
     def _grant(self, project: str) -> None:
-        self._places.take(project)
+        self._slots.take(project)
         self.running += 1
 
     def _leave(self, project: str, granted: asyncio.Future[None]) -> None:
-        if (line := self._lines.get(project)) is not None:
-            line.pop(granted, None)
-            if not line:
-                del self._lines[project]
+        if (waiters := self._waiters.get(project)) is not None:
+            waiters.pop(granted, None)
+            if not waiters:
+                del self._waiters[project]
 
 
 def waiting_metrics() -> Iterator[Metric]:
@@ -113,7 +113,7 @@ def waiting_metrics() -> Iterator[Metric]:
     yield readings("zonegw_waiting", "Requests and transfers that wait for a place", "queue", waiting)
 
 
-class _Place:
+class _Slot:
     """The context manager that holds a slot of a `FairQueue`. It is a class because it is on a hot path, where a
     generator would take three times as long.
     """

@@ -89,8 +89,8 @@ class Gateway(Role):
         """
         clock = asyncio.get_running_loop().time
         places = self.machine.blobs.transfers.places
-        end = clock() + self.config.limits.shutdown_grace_s
-        while places.running and not self.failed.done() and clock() < end:  # noqa: ASYNC110 - once in a process
+        deadline = clock() + self.config.limits.shutdown_grace_s
+        while places.running and not self.failed.done() and clock() < deadline:  # noqa: ASYNC110 - once in a process
             await asyncio.sleep(0.05)
 
     def _fail(self, error: BaseException | None) -> None:
@@ -113,7 +113,7 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     loop.add_signal_handler(signal.SIGHUP, hung_up.set)
     if isinstance(config, Config) and not await declared.prepare(config, stop):
         return
-    running = _made(config)
+    running = _create_service(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
         garbage.spare_long_lived()
@@ -130,21 +130,21 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
             running.failed.result()
 
 
-async def _reload_when(asked: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
-    """Reload the settings whenever SIGHUP sets the event `asked`, and log the result. Runs until cancelled, even if the
+async def _reload_when(hung_up: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
+    """Reload the settings whenever SIGHUP sets the event `hung_up`, and log the result. Runs until cancelled, even if the
     files are invalid.
     """
-    while await asked.wait():
-        asked.clear()
+    while await hung_up.wait():
+        hung_up.clear()
         try:
-            what = await _reload(running, load)
+            reloaded = await _reload(running, load)
         except Exception as error:
             is_defect = not isinstance(error, ConfigError | OSError)
             logger.error(
                 "SIGHUP: the earlier rules stay in force: %s", error, exc_info=is_defect, extra=logs.STATE_CHANGE
             )
         else:
-            logger.info("SIGHUP: %s were read again; other settings need a restart", what, extra=logs.STATE_CHANGE)
+            logger.info("SIGHUP: %s were read again; other settings need a restart", reloaded, extra=logs.STATE_CHANGE)
 
 
 async def _reload(running: Gateway | GroupGateway | Witness, load: Load) -> str:
@@ -180,7 +180,7 @@ def process_name(config: Config | WitnessConfig) -> str:
     return config.group.name if is_declared else PeerDirectory(config.group.directory).read().name
 
 
-def _made(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:
+def _create_service(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:
     if isinstance(config, WitnessConfig):
         return Witness(config)
     return Gateway(config) if config.group is None else GroupGateway(config, config.group)

@@ -15,18 +15,18 @@ _FIRST_PAUSE_S = 0.05
 _PAUSE_MAX_S = 1.0
 
 
-async def patiently(attempt: Callable[[], Awaitable[T]], may_pass: Callable[[Exception], bool], max_s: float) -> T:
+async def patiently(attempt: Callable[[], Awaitable[T]], is_transient: Callable[[Exception], bool], max_s: float) -> T:
     """Call `attempt` and return its result, retrying with backoff for up to `max_s` seconds.
 
-    Only errors for which `may_pass` returns true are retried. Raises the last error.
+    Only errors for which `is_transient` returns true are retried. Raises the last error.
     """
     clock = asyncio.get_running_loop().time
-    pauses = Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
-    end = clock() + max_s
+    backoff = Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
+    deadline = clock() + max_s
     while True:
         try:
             return await attempt()
         except Exception as error:
-            if clock() >= end or not may_pass(error):
+            if clock() >= deadline or not is_transient(error):
                 raise
-        await asyncio.sleep(pauses.next_s())
+        await asyncio.sleep(backoff.next_s())

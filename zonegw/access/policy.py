@@ -23,7 +23,7 @@ from zonegw.records import Access, Visibility
 # Size of the decision caches. One decision takes oslo.policy as long as the whole rest of a request.
 _DECISIONS_MAX = 20_000
 # For these actions, Glance enforces another rule before the action's own.
-_ASKED_FIRST = {
+_PREREQUISITE_RULES = {
     "delete_image_location": "get_image_location",
     **dict.fromkeys(("add_member", "modify_member", "delete_member"), "get_image"),
 }
@@ -53,8 +53,8 @@ class Policy:
         options = cfg.ConfigOpts()
         options([], default_config_files=[], default_config_dirs=[])
         self._enforcer = oslo.Enforcer(options, use_conf=False)
-        self._decide = lru_cache(maxsize=_DECISIONS_MAX)(self._decided)
-        self._decide_by_access = lru_cache(maxsize=_DECISIONS_MAX)(self._decided_by_access)
+        self._decide = lru_cache(maxsize=_DECISIONS_MAX)(self._evaluate)
+        self._decide_by_access = lru_cache(maxsize=_DECISIONS_MAX)(self._evaluate_by_access)
 
     def reload(self, fresh: "Policy") -> None:
         """Replace this policy's rules with those of `fresh`, and clear the cached decisions."""
@@ -80,13 +80,13 @@ class Policy:
             return self._decide(action, who, policy_values.target(fields, action, who, image))
         return self._decide_by_access(action, who, image["owner"], image["visibility"], who.project in image["members"])
 
-    def _decided_by_access(
+    def _evaluate_by_access(
         self, action: str, who: Identity, owner: str | None, visibility: Visibility, is_member: bool
     ) -> bool:
         image: Any = {"owner": owner, "visibility": visibility, "members": [who.project] if is_member else []}
-        return self._decided(action, who, policy_values.target(self._rules.fields(action), action, who, image))
+        return self._evaluate(action, who, policy_values.target(self._rules.fields(action), action, who, image))
 
-    def _decided(self, action: str, who: Identity, target: policy_values.Target) -> bool:
+    def _evaluate(self, action: str, who: Identity, target: policy_values.Target) -> bool:
         credentials = policy_values.credentials(who)
         check = self._rules.check(action, policy_values.CREDENTIALS.difference(credentials))
         return bool(self._enforcer.enforce(check, dict(target), credentials))
@@ -94,8 +94,8 @@ class Policy:
     def require(self, action: str, who: Identity, image: Access | None = None, message: str | None = None) -> None:
         """Raise Forbidden, with `message` if given, unless `who` may do `action`. As in Glance, raise NotFound instead
         if the rule `get_image` hides the image."""
-        if action in _ASKED_FIRST:
-            self.require(_ASKED_FIRST[action], who, image)
+        if action in _PREREQUISITE_RULES:
+            self.require(_PREREQUISITE_RULES[action], who, image)
         if self.allows(action, who, image):
             return
         uuid = None if image is None else image.get("uuid")

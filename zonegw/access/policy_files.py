@@ -58,21 +58,21 @@ def written_rules(file: Path | None, directories: Sequence[Path], overrides: Map
     replaces an earlier one. Raises ConfigError.
     """
     try:
-        found = {} if file is None else _rules_in(_text_of(file), file)
+        rules = {} if file is None else _parse_rules(_read_text(file), file)
     except OSError as error:
         raise ConfigError(f"policy.file can't be read: {cause_of(error)}") from None
     for directory in directories:
         try:
-            files = sorted(one for one in directory.iterdir() if one.is_file() and not one.name.startswith("."))
+            files = sorted(path for path in directory.iterdir() if path.is_file() and not path.name.startswith("."))
         except OSError as error:
             warn(f"policy.dirs: a directory is ignored: {cause_of(error)}")
             continue
-        for one in files:
-            found |= _extra_rules(one, {*DEFAULTS, *found})
-    known = {*DEFAULTS, *ONLY_IN_GLANCE, *found, "file", "dirs", "enforce_new_defaults"}
+        for path in files:
+            rules |= _extra_rules(path, {*DEFAULTS, *rules})
+    known = {*DEFAULTS, *ONLY_IN_GLANCE, *rules, "file", "dirs", "enforce_new_defaults"}
     if unknown := [name for name in overrides if name not in known]:
         raise ConfigError(*(f"policy.{name} is an unknown action; {advice(name, known)}" for name in unknown))
-    return found | {name: Written(name, rule) for name, rule in overrides.items()}
+    return rules | {name: Written(name, rule) for name, rule in overrides.items()}
 
 
 def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
@@ -81,8 +81,8 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
     """
     text = ""
     try:
-        text = _text_of(file)
-        return {name: replace(rule, is_extra=True) for name, rule in _rules_in(text, file).items()}
+        text = _read_text(file)
+        return {name: replace(rule, is_extra=True) for name, rule in _parse_rules(text, file).items()}
     except OSError as error:
         warn(f"policy.dirs: a file is ignored: {cause_of(error)}")
     except ConfigError as error:
@@ -94,31 +94,31 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
     return {name: Written(name, UNREADABLE, file, is_extra=True) for name in named}
 
 
-def _text_of(file: Path) -> str:
+def _read_text(file: Path) -> str:
     text = typed_files.with_plain_spaces(typed_files.decoded(file.read_bytes(), file), file)
     return text.replace("\t", " ")  # JSON may be indented with tabs, which YAML refuses
 
 
-def _rules_in(text: str, file: Path) -> dict[str, Written]:
+def _parse_rules(text: str, file: Path) -> dict[str, Written]:
     if not text:
         warn(at(file, None, "this file is empty; if it is meant to change no rule, write {} into it"))
     try:
-        found = {
+        rules = {
             str(name): Written(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
         }
     except (ValueError, TypeError, RecursionError) as error:
         raise _syntax_error(text, file, error) from None
     for number, line in enumerate(text.split("\n"), 1):
         for entry in _ENTRY.finditer(line.partition("#")[0]):
-            if (before := found.get(entry[1] or entry[2] or entry[3])) is None:
+            if (before := rules.get(entry[1] or entry[2] or entry[3])) is None:
                 continue
-            written = found[before.name] = replace(before, line=number)
+            written = rules[before.name] = replace(before, line=number)
             if before.line is not None:
                 warn(written.about(f"this replaces the rule in line {before.line}: remove one, or join them with `or`"))
             if entry[4] == "!" and "!!" not in line:  # YAML drops an unquoted "!", so the rule would mean its opposite.
                 warn(written.about('this allows nothing; write "!" in quotes for that, or `not` before a term'))
-                found[before.name] = replace(written, rule=UNREADABLE)
-    return found
+                rules[before.name] = replace(written, rule=UNREADABLE)
+    return rules
 
 
 def _syntax_error(text: str, file: Path, error: Exception) -> ConfigError:

@@ -30,9 +30,9 @@ _FIELD = re.compile(r"%\(([^)]*)\)")
 _BARE_WORD = re.compile(r"(?i)(?<!\S)(\(*+)(?!(?:and|or|not|@|!)?\)*(?!\S))([^\s:]+)(?!\S)")
 # oslo.policy adds `system` for tokens of the whole system, which a gateway refuses.
 _KINDS = CREDENTIALS | {"role", "rule", "system"}
-_TRUTHS = ("is_admin", "is_admin_project", "%(protected)s", "%(os_hidden)s")
+_BOOLEANS = ("is_admin", "is_admin_project", "%(protected)s", "%(os_hidden)s")
 # A name with at least this similarity to a known name is taken for a typo.
-_SLIP = 0.9
+_TYPO_SIMILARITY = 0.9
 _EXAMPLE = '"role:member and project_id:%(project_id)s"'
 
 
@@ -48,17 +48,17 @@ class Rules:
         # Broken terms can never match. Suspect terms are valid, but probably don't match what their author intended.
         self._broken: set[str] = set()
         self._suspect: set[str] = set()
-        self._checks |= {name: self._read(one) for name, one in written.items()}
-        for one in written.values():
-            self._check_terms(one)
+        self._checks |= {name: self._read(rule) for name, rule in written.items()}
+        for rule in written.values():
+            self._check_terms(rule)
         self._check_names(written)
         if self._errors:
             raise ConfigError(*self._errors)
         self.has_own_admins = str(self._checks["context_is_admin"]) != DEFAULTS["context_is_admin"]
-        self.check = cache(self._check)
+        self.check = cache(self._build_check)
         self.fields = cache(self._fields)
 
-    def _check(self, action: str, unknown: frozenset[str]) -> Check:
+    def _build_check(self, action: str, unknown: frozenset[str]) -> Check:
         """Build the check that oslo.policy evaluates for `action`, with references to other rules expanded.
 
         Faulty terms, and terms about the credentials named in `unknown`, are replaced so that they grant nothing.
@@ -68,7 +68,7 @@ class Rules:
             if isinstance(check, oslo.NotCheck):
                 return oslo.NotCheck(closed(check.rule, not negated, within))
             if isinstance(check, oslo.AndCheck | oslo.OrCheck):
-                return type(check)([closed(one, negated, within) for one in check.rules])
+                return type(check)([closed(operand, negated, within) for operand in check.rules])
             if not isinstance(check, oslo.Check):
                 return check
             if check.kind == "rule" and check.match in self._checks and check.match not in within:
@@ -104,7 +104,7 @@ class Rules:
         elif str(_parsed(rule)) == "!" and rule.strip("() \n") != "!":
             character = odd_character(rule)
             odd = f", and has {character}" if character else ""
-            problem = f"{rule!r} is no rule of oslo.policy{odd}; {_better_rule(rule)}"
+            problem = f"{rule!r} is no rule of oslo.policy{odd}; {_suggest_rule(rule)}"
         else:
             return _parsed(_BARE_WORD.sub(rf"\1{WORD}:\2", rule))
         self._report(written, problem, is_error=True)
@@ -122,7 +122,7 @@ class Rules:
             elif problem := _why_broken(term):
                 self._broken.add(str(term))
                 self._report(written, f"{term} {problem}", is_error=term.kind in ("http", "https"))
-            elif meant := _meant(term):
+            elif meant := _suggest_term(term):
                 self._suspect.add(str(term))
                 warn(written.about(f"{term} will hardly match, and grants nothing under `not`; did you mean {meant}?"))
             elif only is not None and not only.issuperset(_FIELD.findall(term.match)):
@@ -137,26 +137,26 @@ class Rules:
         """
         name = written.name
         if term.match not in self._checks:
-            is_error = any(one is term for one in _terms(self._checks[name], under_not=False))
+            is_error = any(other is term for other in _terms(self._checks[name], under_not=False))
             near = nearest(term.match, self._checks)
             hint = f", or write rule:{near}" if near else ""
             self._report(written, f"{term} is not defined: define it{hint}", is_error=is_error)
-        elif name in self._reached(term.match, under_not=True):
-            is_error = name in self._reached(name, under_not=False)
+        elif name in self._referenced_rules(term.match, under_not=True):
+            is_error = name in self._referenced_rules(name, under_not=False)
             self._report(written, f"{term} leads back to this rule: remove it", is_error=is_error)
 
-    def _reached(self, name: str, *, under_not: bool) -> set[str]:
+    def _referenced_rules(self, name: str, *, under_not: bool) -> set[str]:
         """Return the names of the rules that the rule `name` refers to, directly or indirectly. Negated references
         count only with `under_not`.
         """
-        found: set[str] = set()
+        referenced: set[str] = set()
         waiting = [name]
         while waiting:
             terms = _terms(self._checks.get(waiting.pop()), under_not=under_not)
-            new = {term.match for term in terms if term.kind == "rule"} - found
-            found |= new
+            new = {term.match for term in terms if term.kind == "rule"} - referenced
+            referenced |= new
             waiting += new
-        return found
+        return referenced
 
     def _check_names(self, written: Mapping[str, Written]) -> None:
         """Warn of rules that name no action and that no other rule refers to.
@@ -168,7 +168,7 @@ class Rules:
         for name in sorted(written.keys() - {*used, *DEFAULTS, *ONLY_IN_GLANCE}):
             word = re.sub(r"[- ]", "_", plain(name).strip("\"' ").rpartition(":")[2])
             forms = (word, f"{word}_image", word.removesuffix("_image"), "_".join(reversed(word.split("_"))))
-            candidates = (nearest(form, [*DEFAULTS, *ONLY_IN_GLANCE], _SLIP) for form in forms)
+            candidates = (nearest(form, [*DEFAULTS, *ONLY_IN_GLANCE], _TYPO_SIMILARITY) for form in forms)
             meant = next(filter(None, candidates), None)
             if meant and meant in DEFAULTS and meant not in written:
                 self._checks[meant] = oslo.AndCheck([self._checks[meant], self._checks[name]])
@@ -190,22 +190,22 @@ def _is_list_of_terms(rule: Any) -> bool:
     """
     return isinstance(rule, list) and all(
         isinstance(term, str) and (":" in term or term in ("@", "!"))
-        for one in rule
-        for term in (one if isinstance(one, list) else [one])
+        for alternative in rule
+        for term in (alternative if isinstance(alternative, list) else [alternative])
     )
 
 
 def _terms(check: Check, *, under_not: bool = True) -> Iterator[Check]:
     if isinstance(check, oslo.AndCheck | oslo.OrCheck):
-        for one in check.rules:
-            yield from _terms(one, under_not=under_not)
+        for operand in check.rules:
+            yield from _terms(operand, under_not=under_not)
     elif isinstance(check, oslo.NotCheck) and under_not:
         yield from _terms(check.rule)
     elif isinstance(check, oslo.Check):
         yield check
 
 
-def _better_rule(rule: str) -> str:
+def _suggest_rule(rule: str) -> str:
     better = plain(rule).strip('" ')
     for wrong, right in (
         (r"\s*[:=]+\s*", ":"),
@@ -262,17 +262,17 @@ def _why_broken(term: Check) -> str | None:
     return f"names no credential; {advice(kind, _KINDS)}"
 
 
-def _meant(term: Check) -> str:
+def _suggest_term(term: Check) -> str:
     """Suggest a correction for a policy term that is valid but probably mistyped. Return "" if the term looks right."""
     kind = term.kind
     match = term.match
     constant = _constant(kind)
-    if kind in _TRUTHS and match not in ("True", "False") and "%" not in match:
+    if kind in _BOOLEANS and match not in ("True", "False") and "%" not in match:
         match = str(match.strip("\"'").lower() in ("true", "1", "yes"))
-    elif match in _TRUTHS and constant in ("true", "false"):
+    elif match in _BOOLEANS and constant in ("true", "false"):
         kind = constant.title()
-    elif slip := re.fullmatch(r"[%$]?[({](\w+)[)}]s?", match):
-        match = f"%({nearest(slip[1], ATTRIBUTES, _SLIP) or slip[1]})s"
+    elif field := re.fullmatch(r"[%$]?[({](\w+)[)}]s?", match):
+        match = f"%({nearest(field[1], ATTRIBUTES, _TYPO_SIMILARITY) or field[1]})s"
     elif "%" not in match:
         values = [value.strip("\"'").removeprefix(f"{kind}:") for value in re.split("[,;|&]+", match) if value]
         return "" if values == [match] else " or ".join(f"{kind}:{value}" for value in values or ["NAME"])

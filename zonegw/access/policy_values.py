@@ -52,7 +52,7 @@ def credentials(who: Identity) -> dict[str, Any]:
     Values that are unknown, because an earlier release validated the token, are omitted.
     """
     service = who.service
-    found = {
+    values = {
         "user_id": who.user,
         "project_id": who.project,
         "roles": sorted(who.roles),
@@ -64,15 +64,15 @@ def credentials(who: Identity) -> dict[str, Any]:
         "is_admin": who.is_admin,
     }
     if who.scope is not None:
-        found |= asdict(who.scope)
+        values |= asdict(who.scope)
     if service is not None or not who.service_roles:
-        found["service_user_id"] = service.user if service else None
-        found["service_project_id"] = (service.project or None) if service else None
+        values["service_user_id"] = service.user if service else None
+        values["service_project_id"] = (service.project or None) if service else None
         scope = service.scope if service else Scope()
         if scope:
-            found["service_user_domain_id"] = scope.user_domain_id
-            found["service_project_domain_id"] = scope.project_domain_id
-    return found
+            values["service_user_domain_id"] = scope.user_domain_id
+            values["service_project_domain_id"] = scope.project_domain_id
+    return values
 
 
 CREDENTIALS = frozenset(credentials(Identity("", "", frozenset(), scope=Scope())))
@@ -95,26 +95,26 @@ def target(names: Iterable[str], action: str, who: Identity, image: Access | Non
     """Build the target of a policy check from `image`, or from the client if there is no image. It contains the fields
     in `names` that exist for `action`.
     """
-    found = _of_client(action, who) if image is None else _of_image(names, who, image)
+    values = _client_fields(action, who) if image is None else _image_fields(names, who, image)
     only = fields_of(action)
-    return tuple((name, str(found[name])) for name in names if name in found and (only is None or name in only))
+    return tuple((name, str(values[name])) for name in names if name in values and (only is None or name in only))
 
 
-def _of_client(action: str, who: Identity) -> dict[str, Any]:
+def _client_fields(action: str, who: Identity) -> dict[str, Any]:
     if action == "cache_delete":
         return {}
-    found: dict[str, Any] = dict.fromkeys(("project_id", "tenant", "owner"), who.project)
+    values: dict[str, Any] = dict.fromkeys(("project_id", "tenant", "owner"), who.project)
     if action == "context_is_admin":  # its target is the context of the request
-        del found["owner"]
-        found |= {"user": who.user, "project": who.project, "domain": None, "system_scope": None}
+        del values["owner"]
+        values |= {"user": who.user, "project": who.project, "domain": None, "system_scope": None}
         if who.scope is not None:
-            found |= {name.removesuffix("_id"): value for name, value in asdict(who.scope).items()}
-    return found
+            values |= {name.removesuffix("_id"): value for name, value in asdict(who.scope).items()}
+    return values
 
 
-def _of_image(names: Iterable[str], who: Identity, image: Access) -> dict[str, Any]:
+def _image_fields(names: Iterable[str], who: Identity, image: Access) -> dict[str, Any]:
     row: Mapping[str, Any] = image
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name in names:
         if name in ATTRIBUTES:
             source = row
@@ -124,11 +124,11 @@ def _of_image(names: Iterable[str], who: Identity, image: Access) -> dict[str, A
             key = name
         if name in ("member", "member_id"):
             is_guest = image["visibility"] == "shared" and image["owner"] != who.project and may_see(who, image)
-            found[name] = who.project if is_guest else None
+            values[name] = who.project if is_guest else None
         elif key not in source:
             continue
         elif name in ("created_at", "updated_at"):
-            found[name] = datetime(1970, 1, 1) + timedelta(seconds=source[key] // 1_000_000)
+            values[name] = datetime(1970, 1, 1) + timedelta(seconds=source[key] // 1_000_000)
         else:
-            found[name] = set(source[key]) if name == "tags" else source[key]
-    return found
+            values[name] = set(source[key]) if name == "tags" else source[key]
+    return values

@@ -39,7 +39,7 @@ class PropertyProtections:
         for number, row in enumerate(rows, 1):
             key = f"property_protections[{number}]"
             protection = _protection(row, key)
-            for earlier in (one.pattern.pattern for one in self._protections):
+            for earlier in (other.pattern.pattern for other in self._protections):
                 if earlier == row["pattern"] or re.fullmatch(r"\^?(\.[*+]\$?)?", earlier):
                     warn(f"{key}.pattern has no effect, since {earlier!r} matches first: move it before that one")
             self._protections.append(protection)
@@ -53,29 +53,29 @@ class PropertyProtections:
         """Return whether `who` may perform `operation` (create, read, update or delete) on the property `name`."""
         if not self._protections:
             return True
-        found = next((one for one in self._protections if one.pattern.search(name)), None)
-        if found is None:
+        first_match = next((protection for protection in self._protections if protection.pattern.search(name)), None)
+        if first_match is None:
             return False
-        return _has(who, found.roles[operation])
+        return _has_role(who, first_match.roles[operation])
 
     def readable(self, who: Identity, properties: dict[str, str]) -> dict[str, str]:
         """Return the properties that `who` may read. If none is hidden, the result is `properties` itself."""
         if not self._protections:
             return properties
-        found = {name: value for name, value in properties.items() if self.allows("read", who, name)}
-        return properties if len(found) == len(properties) else found
+        visible = {name: value for name, value in properties.items() if self.allows("read", who, name)}
+        return properties if len(visible) == len(properties) else visible
 
     def reads_all(self, who: Identity) -> bool:
         """Return whether `who` is certain to be allowed to read every property, whatever its name."""
         if not self._protections:
             return True
-        covers_all_names = any(one.pattern.pattern == ".*" for one in self._protections)
-        return covers_all_names and all(_has(who, one.roles["read"]) for one in self._protections)
+        covers_all_names = any(protection.pattern.pattern == ".*" for protection in self._protections)
+        return covers_all_names and all(_has_role(who, protection.roles["read"]) for protection in self._protections)
 
     def hidden_from(self, who: Identity) -> list[str]:
         """Return the name patterns of the properties that other roles may read, but `who` may not."""
-        read = ((one.pattern.pattern, one.roles["read"]) for one in self._protections)
-        return [pattern for pattern, roles in read if roles and NOBODY not in roles and not _has(who, roles)]
+        read = ((protection.pattern.pattern, protection.roles["read"]) for protection in self._protections)
+        return [pattern for pattern, roles in read if roles and NOBODY not in roles and not _has_role(who, roles)]
 
     def refused(self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]) -> str:
         """Return the name of the first property that `who` may not write or remove, or "" if all changes are allowed.
@@ -87,14 +87,14 @@ class PropertyProtections:
         if not self._protections:
             return ""
         known = set(present)
-        asked = [("update" if name in known else "create", name) for name in written]
-        hidden = [name for _, name in asked if not self.allows("read", who, name)]
-        asked += [(operation, name) for name in hidden for operation in ("create", "update")]
-        asked += [("delete", name) for name in removed]
-        return next((name for operation, name in asked if not self.allows(operation, who, name)), "")
+        needed = [("update" if name in known else "create", name) for name in written]
+        hidden = [name for _, name in needed if not self.allows("read", who, name)]
+        needed += [(operation, name) for name in hidden for operation in ("create", "update")]
+        needed += [("delete", name) for name in removed]
+        return next((name for operation, name in needed if not self.allows(operation, who, name)), "")
 
 
-def _has(who: Identity, roles: frozenset[str]) -> bool:
+def _has_role(who: Identity, roles: frozenset[str]) -> bool:
     return NOBODY not in roles and (EVERYONE in roles or not roles.isdisjoint(who.roles | who.service_roles))
 
 

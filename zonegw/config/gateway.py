@@ -82,13 +82,13 @@ def _policy(value: Any, _key: str, base: Path) -> Policy:
         file = None if file is None else path_of(str(file), "policy.file", base)
         if not isinstance(listed, list | None):
             raise ValueError
-        directories = None if listed is None else [path_of(one, "policy.dirs", base) for one in listed]
+        directories = None if listed is None else [path_of(directory, "policy.dirs", base) for directory in listed]
     except ValueError:
         raise ConfigError("policy.file must be a path, and policy.dirs a list of paths") from None
-    is_new = rules.pop("enforce_new_defaults", True)
-    if not isinstance(is_new, bool):
+    enforce_new_defaults = rules.pop("enforce_new_defaults", True)
+    if not isinstance(enforce_new_defaults, bool):
         raise ConfigError("policy.enforce_new_defaults must be true or false, without quotes")
-    return Policy(rules, file, directories, enforce_new_defaults=is_new)
+    return Policy(rules, file, directories, enforce_new_defaults=enforce_new_defaults)
 
 
 def _warn_of_unused_policy(policy: Policy, base: Path) -> None:
@@ -155,16 +155,19 @@ class Auth:
     """
 
     def __post_init__(self) -> None:
-        pairs = [(self._id(local, local), self._id(local, shared)) for local, shared in self.projects.items()]
-        ids = Counter(one for pair in pairs for one in set(pair))
-        twice = sorted(one for one, count in ids.items() if count > 1)
+        pairs = [
+            (self._normalize_id(local, local), self._normalize_id(local, shared))
+            for local, shared in self.projects.items()
+        ]
+        ids = Counter(project for pair in pairs for project in set(pair))
+        twice = sorted(project for project, count in ids.items() if count > 1)
         require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
         for typed, (_, shared) in zip(self.projects.values(), pairs, strict=True):
             if typed != shared:
                 self.respelled[typed] = shared
         object.__setattr__(self, "projects", dict(pairs))
 
-    def _id(self, line: str, typed: str) -> str:
+    def _normalize_id(self, line: str, typed: str) -> str:
         """Normalize a project ID that the operator typed in the entry `line` of [auth.projects], and warn if it doesn't
         have Keystone's format.
         """

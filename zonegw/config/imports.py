@@ -35,9 +35,9 @@ def _host(value: Any, key: str, _base: Path) -> str:
     if not isinstance(value, str):
         raise ValueError
     host = value.lower().rstrip(".")
-    if found := re.fullmatch(r"\w+://([\w.-]+)(?:[:/].*)?|([\w.-]+):\d+", host):
-        warn(f'{key}: {value!r} is not a host name; did you mean "{found[1] or found[2]}"?')
-        return (found[1] or found[2]) if key.endswith("disallowed_hosts") else host
+    if match := re.fullmatch(r"\w+://([\w.-]+)(?:[:/].*)?|([\w.-]+):\d+", host):
+        warn(f'{key}: {value!r} is not a host name; did you mean "{match[1] or match[2]}"?')
+        return (match[1] or match[2]) if key.endswith("disallowed_hosts") else host
     if re.search(r"[*/]|^\.", host):
         warn(f"{key}: {value!r} matches no host: list each name or address, without wildcards or networks")
     return host

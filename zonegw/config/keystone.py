@@ -76,14 +76,14 @@ class KeystoneAuth:
     def __post_init__(self) -> None:
         by_user = bool(self.user or self.password_file or self.project)
         by_credential = bool(self.application_credential_id or self.application_credential_secret_file)
-        whole = (
+        is_complete = (
             bool(self.user and self.password_file and self.project)
             if by_user
             else bool(self.application_credential_id and self.application_credential_secret_file)
         )
         require(
             (
-                by_user != by_credential and whole,
+                by_user != by_credential and is_complete,
                 "auth.keystone needs user, password_file and project, or else application_credential_id and "
                 "application_credential_secret_file",
             ),

@@ -92,5 +92,5 @@ class QuotaRules(ProjectQuotas):
     def bound(self, project: str, name: str) -> int:
         """Return a project's configured quota `name` (one of `NAMES`), or `UNBOUNDED` if it has none."""
         own = getattr(self.projects.get(self.spellings.get(project, project)), name, None)
-        found = getattr(self, name) if own is None else own
-        return UNBOUNDED if found is None else int(found)
+        limit = getattr(self, name) if own is None else own
+        return UNBOUNDED if limit is None else int(limit)

@@ -220,18 +220,18 @@ TYPES: dict[str, type[StoreConfig]] = {
 def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
     if not isinstance(tables, list) or not all(isinstance(table, Mapping) for table in tables):
         raise ConfigError(f"{key}: write each store as a table [[{key}]]")
-    found: list[StoreConfig] = []
+    stores: list[StoreConfig] = []
     problems: list[str] = []
     for table in tables:
         try:
-            found.append(_store(table, f"{key}[{table.get('name')}]", base))
+            stores.append(_store(table, f"{key}[{table.get('name')}]", base))
         except ConfigError as error:
             problems += error.problems
     if problems:
         raise ConfigError(*problems)
-    names = [(store.zone, store.name) for store in found]
-    defaults = [store.name for store in found if store.default]
-    aliases = [alias for store in found for alias in set(store.aliases)]
+    names = [(store.zone, store.name) for store in stores]
+    defaults = [store.name for store in stores if store.default]
+    aliases = [alias for store in stores for alias in set(store.aliases)]
     require(
         *((aliases.count(alias) == 1, f"{key} has two entries with the alias {alias!r}") for alias in set(aliases)),
         *(
@@ -240,7 +240,7 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
         ),
         (len(defaults) <= 1, f"{key}: {' and '.join(defaults)} both have default = true"),
     )
-    return tuple(found)
+    return tuple(stores)
 
 
 def stores_in(file: Path) -> tuple[StoreConfig, ...]:

@@ -10,10 +10,10 @@ class TooLong(ConnectionError):
     """A response exceeds the size limit, which is above anything that a working server sends."""
 
 
-async def whole_body(answer: aiohttp.ClientResponse, max_bytes: int = ANSWER_MAX_BYTES) -> bytes:
+async def whole_body(response: aiohttp.ClientResponse, max_bytes: int = ANSWER_MAX_BYTES) -> bytes:
     """Read and return a response's whole body. Raises TooLong beyond `max_bytes`, and aiohttp's errors."""
     body = bytearray()
-    async for piece in answer.content.iter_any():
+    async for piece in response.content.iter_any():
         body += piece
         if len(body) > max_bytes:
             raise TooLong(f"its answer has more than {max_bytes} bytes")

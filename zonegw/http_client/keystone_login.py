@@ -10,7 +10,7 @@ from zonegw.http_client.answers import TooLong, whole_body
 Document = dict[str, Any]
 
 
-class _Answer(msgspec.Struct):
+class _LoginResponse(msgspec.Struct):
     token: Document
 
 
@@ -39,18 +39,18 @@ async def log_in(http: aiohttp.ClientSession, url: str, request: Document) -> tu
     Raises PermissionError for refused credentials, ConnectionError for other responses without a token, and aiohttp's
     errors.
     """
-    async with http.post(f"{url}/auth/tokens", json=request, allow_redirects=False) as answer:
-        if answer.status in (401, 403):
+    async with http.post(f"{url}/auth/tokens", json=request, allow_redirects=False) as response:
+        if response.status in (401, 403):
             raise PermissionError(
-                f"Keystone refuses these credentials ({answer.status}): a name or secret is wrong, or the user has no "
-                "role in the project"
+                f"Keystone refuses these credentials ({response.status}): a name or secret is wrong, or the user has "
+                "no role in the project"
             )
-        token = answer.headers.get("X-Subject-Token")
-        if answer.status == 404:
+        token = response.headers.get("X-Subject-Token")
+        if response.status == 404:
             raise ConnectionError("Keystone answered a login with 404: its URL must end in /v3")
-        if answer.status != 201 or token is None:
-            raise ConnectionError(f"Keystone answered a login with {answer.status}")
+        if response.status != 201 or token is None:
+            raise ConnectionError(f"Keystone answered a login with {response.status}")
         try:
-            return token, msgspec.json.decode(await whole_body(answer), type=_Answer).token
+            return token, msgspec.json.decode(await whole_body(response), type=_LoginResponse).token
         except (TooLong, ValueError, RecursionError) as error:
             raise ConnectionError(f"Keystone's answer to a login can't be read: {error}") from None

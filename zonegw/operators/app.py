@@ -35,15 +35,15 @@ def build_operators_app(
     With `answers`, it also does admission and request logging. Without, it must be mounted in an application that does.
     """
     if answers is None:
-        app = web.Application(middlewares=[_answering], client_max_size=limits.json_body_max_bytes)
+        app = web.Application(middlewares=[_errors_as_json], client_max_size=limits.json_body_max_bytes)
     else:
-        app = Admission("operators", answers).application(_answering, body_max_bytes=limits.json_body_max_bytes)
+        app = Admission("operators", answers).application(_errors_as_json, body_max_bytes=limits.json_body_max_bytes)
     app.add_routes(routes)
     return app
 
 
 @web.middleware
-async def _answering(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert a handler's exceptions into JSON responses of the form {"error": MESSAGE}."""
     try:
         return await handler(request)

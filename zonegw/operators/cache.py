@@ -46,7 +46,7 @@ class CacheHandlers:
         rows = [self._row(uuid, fetching.get(uuid)) for uuid in uuids]
         unknown = {key: size for key, size in self._cache.files().items() if self._cached.of(key) is None}
         rows += [
-            _described(None, size, "cached", last_used_us=self._cache.last_used_us(key))
+            _cache_entry(None, size, "cached", last_used_us=self._cache.last_used_us(key))
             for key, size in unknown.items()
         ]
         return json_response(
@@ -67,7 +67,7 @@ class CacheHandlers:
         size = image["size"] if image else None
         if known:
             size = known.size
-        return _described(
+        return _cache_entry(
             uuid,
             size,
             state,
@@ -135,6 +135,6 @@ class CacheHandlers:
             raise NotFound(f"{text!r:.60} is not a UUID") from None
 
 
-def _described(uuid: str | None, size: int | None, state: str, **more: Any) -> dict[str, Any]:
+def _cache_entry(uuid: str | None, size: int | None, state: str, **more: Any) -> dict[str, Any]:
     default = {"name": None, "gone": False, "received": None, "pinned": None, "prefetched": False, "last_used_us": None}
     return {"image": uuid, "bytes": size, "state": state} | default | more

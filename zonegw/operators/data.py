@@ -55,22 +55,22 @@ class DataHandlers:
     async def orphans(self, request: web.Request) -> web.Response:
         """List the stored data that no image owns. The query may set a minimum age with `older_than_h=HOURS`."""
         text = request.query.get("older_than_h")
-        found, more = await self._orphans.find(None if text is None else _hours(text))
-        return json_response({"orphans": [_orphan(one) for one in found], "more": more})
+        orphans, more = await self._orphans.find(None if text is None else _hours(text))
+        return json_response({"orphans": [_orphan(orphan) for orphan in orphans], "more": more})
 
     async def delete_orphans(self, request: web.Request) -> web.Response:
         """Delete stored data that no image owns. The body is {"keys": [...]}, or {"all": true, "older_than_h":
         HOURS}.
         """
-        asked = await json_object(request)
-        keys = asked.get("keys")
-        hours = asked.get("older_than_h")
-        if keys is None and (asked.get("all") is not True or hours is None):
+        body = await json_object(request)
+        keys = body.get("keys")
+        hours = body.get("older_than_h")
+        if keys is None and (body.get("all") is not True or hours is None):
             raise BadRequest("the body must have keys, or all and older_than_h")
         if keys is not None and (not isinstance(keys, list) or not all(isinstance(key, str) for key in keys)):
             raise BadRequest("keys must be a list of strings")
         deleted = await self._orphans.delete(keys, None if hours is None else _hours(hours))
-        return json_response({"deleted": [_orphan(one) for one in deleted]})
+        return json_response({"deleted": [_orphan(orphan) for orphan in deleted]})
 
     async def deleted(self, request: web.Request) -> web.Response:
         """List the deleted or lost images whose data this zone retains.
@@ -139,7 +139,7 @@ class DataHandlers:
             self._blobs.cache.forget(uuid, [])
             if self._trash.get(store.read(), uuid) is None:  # it was only cached
                 await store.durable()
-                return json_response(_described(image, []))
+                return json_response(_describe_image(image, []))
         if (row := unregistered.row_of(store.read(), uuid)) is None:
             return json_response(self._row(await self._undelete.purge(uuid)))
         with store.transaction() as txn:
@@ -158,7 +158,9 @@ class DataHandlers:
         if self._trash.get(self._images.store.read(), uuid) is not None:
             raise NotFound(f"image {uuid} is deleted: `zonegw data deleted purge` removes its data")
         image = self._images.find_committed(operator.who, uuid)
-        stores = sorted({store_name(at) for at in image["locations"] if at["zone"] == self._images.zone})
+        stores = sorted(
+            {store_name(location) for location in image["locations"] if location["zone"] == self._images.zone}
+        )
         if not stores:
             raise NotFound(f"this zone has no copy of image {uuid}")
         for store in stores:
@@ -168,22 +170,24 @@ class DataHandlers:
     def _row(self, trashed: TrashRow) -> dict[str, Any]:
         evidence = self._trash.evidence(self._images.store.read(), trashed, is_confirmed=self._registry.up)
         times = {"deleted_us": trashed["since_us"], "left_s": evidence.left_s, "is_last": trash.is_last(trashed)}
-        return _described(trashed["image"], trashed["locations"]) | times | _reasons(evidence)
+        return _describe_image(trashed["image"], trashed["locations"]) | times | _reasons(evidence)
 
 
 def _unregistered(row: UnseenRow) -> dict[str, Any]:
-    return _described(row["image"], row["image"]["locations"]) | _reasons(Evidence("unknown"))
+    return _describe_image(row["image"], row["image"]["locations"]) | _reasons(Evidence("unknown"))
 
 
-def _described(image: Image, own: list[Location]) -> dict[str, Any]:
+def _describe_image(image: Image, own: list[Location]) -> dict[str, Any]:
     named = {"image": image["uuid"], **{name: image[name] for name in ("number", "name", "owner", "size", "home_zone")}}
     made = {"server": image["properties"].get("instance_uuid"), "created_us": image["created_at"]}
-    return named | made | {"has_data": any(at["status"] == "active" for at in own)}
+    return named | made | {"has_data": any(location["status"] == "active" for location in own)}
 
 
 def _reasons(evidence: Evidence) -> dict[str, Any]:
-    found = retention.reasons(evidence)
-    return {"reasons": [{"name": why.name.lower(), "label": why.label, "until": why.until} for why in found]}
+    reasons = retention.reasons(evidence)
+    return {
+        "reasons": [{"name": reason.name.lower(), "label": reason.label, "until": reason.until} for reason in reasons]
+    }
 
 
 def _held(held: Held) -> dict[str, Any]:

@@ -37,12 +37,12 @@ Parsed = TypeVar("Parsed")
 _PAGE_IMAGES = 500
 # How long `settle` waits for pending writes and the changefeed, which a large import keeps busy.
 _SETTLE_MAX_S = 240
-_LOOK_S = 0.02
+_POLL_S = 0.02
 # How Glance names the data of an image, and their segments in Swift.
-_OF_GLANCE = re.compile(r"(?i)([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:-\d{5})?")
+_GLANCE_OBJECT_NAME = re.compile(r"(?i)([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:-\d{5})?")
 
 
-class _Asked(msgspec.Struct):
+class _RequestBody(msgspec.Struct):
     """The body of every POST request to /glance.
 
     A batch request names its `items`. A list request gets the page that follows the UUID `after`; an empty page ends
@@ -99,7 +99,7 @@ class GlanceHandlers:
 
     # Reads.
 
-    async def settle(self, _: _Asked) -> None:
+    async def settle(self, _: _RequestBody) -> None:
         """Wait until this zone's currently pending writes are drained, and the catalogue has caught up with the
         registry.
         """
@@ -113,21 +113,21 @@ class GlanceHandlers:
                 while any(write.position <= last for write in islice(self._queue.pending(self._store.read()), 1)):
                     if not self._uplink.up:
                         raise RegistryAway("the link is down")
-                    await asyncio.sleep(_LOOK_S)
+                    await asyncio.sleep(_POLL_S)
                 await self._reached(await self._uplink.confirmed_position())
         except TimeoutError:
             raise Degraded("this zone has not caught up with the registry: see `zonegw status`") from None
 
-    async def unfinished(self, asked: _Asked) -> list[Document]:
+    async def unfinished(self, body: _RequestBody) -> list[Document]:
         page: list[Document] = []
-        async for one in self._uplink.takeover.unfinished(str(asked.after) if asked.after else None):
-            image = self._catalogue.get(self._store.read(), one["uuid"])
-            page.append({**one, "uuid": _spelled(image) if image else one["uuid"]})
+        async for row in self._uplink.takeover.unfinished(str(body.after) if body.after else None):
+            image = self._catalogue.get(self._store.read(), row["uuid"])
+            page.append({**row, "uuid": _glance_uuid(image) if image else row["uuid"]})
             if len(page) == _PAGE_IMAGES:
                 break
         return page
 
-    async def catalogue(self, asked: _Asked) -> list[Document]:
+    async def catalogue(self, body: _RequestBody) -> list[Document]:
         """Return a page of the catalogue's images, each with the existing objects that it has adopted from Glance in
         this zone.
 
@@ -135,7 +135,7 @@ class GlanceHandlers:
         which some of these objects are named.
         """
         read = self._store.read()
-        start = asked.after.bytes + b"\x00" if asked.after else b""
+        start = body.after.bytes + b"\x00" if body.after else b""
         rows = islice(read.scan("catalogue", start), _PAGE_IMAGES)
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
         return [self._catalogue_entry(image) for image in images if image is not None]
@@ -144,49 +144,53 @@ class GlanceHandlers:
         adopted = self._adopted(image)
         names = [namesake(location["key"]) for location in adopted]
         return {
-            "uuid": _spelled(image),
+            "uuid": _glance_uuid(image),
             "is_of_zone": self._config.zone in (image["home_zone"], *image.get("imported", ())),
             "objects": [(location["store"], keys.name_of(location["key"])) for location in adopted],
             "named_after_others": [name for name in names if name != image["uuid"]],
         }
 
     def _adopted(self, image: Image) -> list[Location]:
-        return [at for at in image["locations"] if at["zone"] == self._config.zone and keys.is_adopted(at["key"])]
+        return [
+            location
+            for location in image["locations"]
+            if location["zone"] == self._config.zone and keys.is_adopted(location["key"])
+        ]
 
-    async def unclaimed(self, asked: _Asked) -> list[Document]:
+    async def unclaimed(self, body: _RequestBody) -> list[Document]:
         """Return `store` and `uuid` of each stored object that is named after an image, as Glance does it, but that
         this image doesn't use.
 
         An object counts as used if the image has a location of that name in another zone, which may be the same object.
         """
-        found = []
+        objects = []
         for store in map(self._own.get, self._own.offered):
             names = await store.foreign_names() if isinstance(store, GlanceLayout) else []
-            uuids = sorted({named[1] for name in names if (named := _OF_GLANCE.fullmatch(name))})
+            uuids = sorted({match[1] for name in names if (match := _GLANCE_OBJECT_NAME.fullmatch(name))})
             for count, uuid in enumerate(uuids):
                 if not self._is_claimed(store.name, uuid.lower()):
-                    found.append({"store": store.name, "uuid": uuid})
+                    objects.append({"store": store.name, "uuid": uuid})
                 if count % _PAGE_IMAGES == 0:
                     await asyncio.sleep(0)
-        return found
+        return objects
 
     def _is_claimed(self, store: str, uuid: str) -> bool:
         image = self._catalogue.get(self._store.read(), uuid)
-        named = (at for at in (image["locations"] if image else ()) if namesake(at["key"]) == uuid)
-        return any(at["zone"] != self._config.zone or at["store"] == store for at in named)
+        named = (location for location in (image["locations"] if image else ()) if namesake(location["key"]) == uuid)
+        return any(location["zone"] != self._config.zone or location["store"] == store for location in named)
 
-    async def unreadable(self, asked: _Asked) -> list[str]:
+    async def unreadable(self, body: _RequestBody) -> list[str]:
         """Return the name patterns of the protected properties that a user with the roles in `items` can't read."""
-        roles = frozenset(map(str.lower, _parsed(asked.items, list[str])))
+        roles = frozenset(map(str.lower, _parse(body.items, list[str])))
         return self._config.protections.hidden_from(Identity("", "", roles))
 
-    async def show(self, asked: _Asked) -> list[Document]:
+    async def show(self, body: _RequestBody) -> list[Document]:
         """Return the images whose UUIDs are in `items` as this zone's API shows them, with their members and the state
         of their data.
         """
-        return await for_each(self._shown, [str(uuid) for uuid in _parsed(asked.items, list[UUID])])
+        return await for_each(self._describe_image, [str(uuid) for uuid in _parse(body.items, list[UUID])])
 
-    async def _shown(self, uuid: str) -> Document:
+    async def _describe_image(self, uuid: str) -> Document:
         read = self._store.read()
         zone = self._config.zone
         outward = self._config.projects.outward
@@ -196,16 +200,20 @@ class GlanceHandlers:
         members = [
             {
                 "member_id": outward(project),
-                "status": one["status"],
-                "created_at": timestamp(one["created_at"]),
-                "updated_at": timestamp(one["updated_at"]),
+                "status": member["status"],
+                "created_at": timestamp(member["created_at"]),
+                "updated_at": timestamp(member["updated_at"]),
             }
-            for project, one in image["members"].items()
+            for project, member in image["members"].items()
             if image["visibility"] == "shared"
         ]
         image = self._config.certificate_ids.shown(image)
         here = self._reader.in_this_zone(image)
-        urls = [self._own.url(at["store"], at["key"]) or "" for at in here if namesake(at["key"]) == uuid]
+        urls = [
+            self._own.url(location["store"], location["key"]) or ""
+            for location in here
+            if namesake(location["key"]) == uuid
+        ]
         return known | {
             "image": present(image, zone) | {"owner": outward(image["owner"])},
             "members": members,
@@ -213,21 +221,24 @@ class GlanceHandlers:
             "is_home": image["home_zone"] == zone,
             "is_of_zone": image["home_zone"] == zone or bool(here),
             "imported": image.get("imported", {}).get(zone),
-            "owns_adopted": any(not keys.is_borrowed(at["key"]) for at in self._adopted(image)),
+            "owns_adopted": any(not keys.is_borrowed(location["key"]) for location in self._adopted(image)),
             "rbd_url": next((url for url in urls if url.startswith("rbd://")), None),
-            "data_problems": [problem for at in here if (problem := await self._problem(at))],
+            "data_problems": [problem for location in here if (problem := await self._problem(location))],
         }
 
-    async def _problem(self, at: Location) -> str | None:
-        if owners.is_damaged(self._store.read(), at["key"]):
-            return findings.wrong_hash(at["store"])
-        if not keys.is_valid(at["key"]) or await self._own.find_in(at["store"], at["key"], at["size"]) is None:
+    async def _problem(self, location: Location) -> str | None:
+        if owners.is_damaged(self._store.read(), location["key"]):
+            return findings.wrong_hash(location["store"])
+        if (
+            not keys.is_valid(location["key"])
+            or await self._own.find_in(location["store"], location["key"], location["size"]) is None
+        ):
             advice = "restore them, import the image again, or give them up with --waive"
-            return f"store {at['store']} no longer has its data: {advice}"
+            return f"store {location['store']} no longer has its data: {advice}"
         return None
 
     async def download(self, request: web.Request) -> web.StreamResponse:
-        image = self._catalogue.get(self._store.committed(), str(_parsed(request.match_info["uuid"], UUID)))
+        image = self._catalogue.get(self._store.committed(), str(_parse(request.match_info["uuid"], UUID)))
         if image is None:
             raise NotFound("the catalogue has no such image")
         return await send_data(request, await self._reader.open(image), self._config.limits)
@@ -239,60 +250,60 @@ class GlanceHandlers:
         """Store the request's body as a copy of a Glance image's data, and respond with its location. The query has the
         fields of `Expected`.
         """
-        uuid = str(_parsed(request.match_info["uuid"], UUID))
-        expected = _parsed(dict(request.query), Expected)
+        uuid = str(_parse(request.match_info["uuid"], UUID))
+        expected = _parse(dict(request.query), Expected)
         try:
             return json_response(await self._copies.write(uuid, request.content.iter_any(), expected))
         except ConnectionResetError:
             raise BadRequest("the command has ended during the copy; nothing was kept") from None
 
-    async def put(self, asked: _Asked) -> list[Result]:
-        return await self._zone.put(_parsed(asked.items, list[Offer]), dry_run=asked.dry_run)
+    async def put(self, body: _RequestBody) -> list[Result]:
+        return await self._zone.put(_parse(body.items, list[Offer]), dry_run=body.dry_run)
 
-    async def metadefs(self, asked: _Asked) -> list[Result]:
+    async def metadefs(self, body: _RequestBody) -> list[Result]:
         return [
-            await self._zone.put_metadef(one.namespace, one.definition, dry_run=asked.dry_run, replace=asked.replace)
-            for one in _parsed(asked.items, list[_Namespace])
+            await self._zone.put_metadef(item.namespace, item.definition, dry_run=body.dry_run, replace=body.replace)
+            for item in _parse(body.items, list[_Namespace])
         ]
 
-    async def refute(self, asked: _Asked) -> list[str]:
+    async def refute(self, body: _RequestBody) -> list[str]:
         """Mark copies as corrupt after their download had the wrong hash, and return a description of each problem.
 
         Each item is an image's UUID and the sha512 of the downloaded data. The local copy that a download reads is
         marked.
         """
         problems = []
-        for uuid, sha512 in _parsed(asked.items, list[tuple[UUID, str]]):
+        for uuid, sha512 in _parse(body.items, list[tuple[UUID, str]]):
             image = self._catalogue.get(self._store.read(), str(uuid))
             here = self._reader.in_this_zone(image) if image else []
-            read = [at for at in here if await self._reader.find(at)][:1]
+            read = [location for location in here if await self._reader.find(location)][:1]
             with self._store.transaction() as txn:
-                for at in read:
-                    owners.note_checked(txn, at["key"], sha512, is_damaged=True)
+                for location in read:
+                    owners.note_checked(txn, location["key"], sha512, is_damaged=True)
             problems.append(findings.wrong_hash((read or here)[0]["store"] if here else "of another zone"))
         await self._store.durable()
         return problems
 
-    async def exported(self, asked: _Asked) -> list[Result]:
-        return await self._zone.exported(_parsed(asked.items, list[Exported]))
+    async def exported(self, body: _RequestBody) -> list[Result]:
+        return await self._zone.exported(_parse(body.items, list[Exported]))
 
-    async def finished(self, _: _Asked) -> None:
+    async def finished(self, _: _RequestBody) -> None:
         with self._store.transaction() as txn:
             findings.note_finish(txn, self._catalogue.now_us())
         await self._store.durable()
 
-    async def withdraw(self, asked: _Asked) -> list[Result]:
-        return await self._zone.withdraw(_parsed(asked.items, list[str]), force=asked.force, dry_run=asked.dry_run)
+    async def withdraw(self, body: _RequestBody) -> list[Result]:
+        return await self._zone.withdraw(_parse(body.items, list[str]), force=body.force, dry_run=body.dry_run)
 
-    async def finish(self, asked: _Asked) -> list[Result]:
-        await self.settle(asked)  # so that the trash has the images that the registry calls deleted
-        return await self._zone.finish(_parsed(asked.items, list[Ending]), dry_run=asked.dry_run)
+    async def finish(self, body: _RequestBody) -> list[Result]:
+        await self.settle(body)  # so that the trash has the images that the registry calls deleted
+        return await self._zone.finish(_parse(body.items, list[Ending]), dry_run=body.dry_run)
 
 
-def _route(verb: Callable[[_Asked], Awaitable[object]]) -> web.RouteDef:
+def _route(verb: Callable[[_RequestBody], Awaitable[object]]) -> web.RouteDef:
     async def handle(request: web.Request) -> web.Response:
         try:
-            return json_response(await verb(_parsed(await json_object(request), _Asked)))
+            return json_response(await verb(_parse(await json_object(request), _RequestBody)))
         except RegistryAway as error:
             raise Degraded(f"this needs the registry ({error}): try again when it is back") from error
         except RegistryRefused as refused:
@@ -301,13 +312,13 @@ def _route(verb: Callable[[_Asked], Awaitable[object]]) -> web.RouteDef:
     return web.post(f"/glance/{verb.__name__}", handle)
 
 
-def _parsed(value: object, kind: type[Parsed]) -> Parsed:
+def _parse(value: object, kind: type[Parsed]) -> Parsed:
     try:
         return msgspec.convert(value, kind, strict=False)
     except msgspec.ValidationError as error:
         raise BadRequest(f"the command may be of another release than the gateway: {error}") from None
 
 
-def _spelled(image: Image) -> str:
+def _glance_uuid(image: Image) -> str:
     """Return the image's UUID in the letter case that Glance used, because Glance's database may be case-sensitive."""
     return image.get("spelling", image["uuid"])

@@ -45,7 +45,7 @@ class IncompleteHandlers:
         except ValueError:
             raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
         read = self._store.committed()
-        end = time.monotonic() + _PAGE_S
+        deadline = time.monotonic() + _PAGE_S
         if self._catalogue.position(read) is None:
             raise Unavailable("this gateway has not copied the catalogue yet; try again when `zonegw status` is online")
         keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
@@ -56,7 +56,7 @@ class IncompleteHandlers:
             image = self._catalogue.get(self._store.committed(), uuid)
             if image is not None and image["status"] in ("active", "deactivated"):
                 await self._check(image, page)
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 break
         return json_response(page)
 
@@ -66,7 +66,7 @@ class IncompleteHandlers:
         find = partial(self._catalogue.get, self._store.committed())
         is_empty = completeness.is_wrongly_empty(image, size)
         why = completeness.EMPTY if is_empty else completeness.impossible_disk(image, size or 0, find)
-        if size != 0 and is_snapshot and not any(at["status"] == "active" for at in image["locations"]):
+        if size != 0 and is_snapshot and not any(location["status"] == "active" for location in image["locations"]):
             page["unreadable"].append(_row(image, "no zone has its data; see `raftreg image lost`"))
             return
         if size and is_snapshot and image["container_format"] == "bare" and image["disk_format"] in _MAGIC:
@@ -74,7 +74,7 @@ class IncompleteHandlers:
                 page["elsewhere"] += 1
                 return
             try:
-                why = await self._other_format(image)
+                why = await self._find_format_mismatch(image)
             except GatewayError as error:
                 page["unreadable"].append(_row(image, str(error)))
                 return
@@ -83,13 +83,13 @@ class IncompleteHandlers:
             verdict = "suspect" if size and image["disk_format"] == "raw" else "incomplete"
             page[verdict].append(_row(image, why))
 
-    async def _other_format(self, image: Image) -> str | None:
-        at, magic = _MAGIC[str(image["disk_format"])]
+    async def _find_format_mismatch(self, image: Image) -> str | None:
+        offset, magic = _MAGIC[str(image["disk_format"])]
         if (data := await self._reader.without_link(image)) is None:
             raise DataUnavailable("its data can't be read now")
-        async with aclosing(data.read(0, min(data.size, at + len(magic)), at + len(magic))) as pieces:
+        async with aclosing(data.read(0, min(data.size, offset + len(magic)), offset + len(magic))) as pieces:
             head = b"".join([piece async for piece in pieces])
-        return None if head[at:] == magic else f"its data don't begin as {image['disk_format']} does"
+        return None if head[offset:] == magic else f"its data don't begin as {image['disk_format']} does"
 
 
 def _row(image: Image, why: str) -> dict[str, Any]:

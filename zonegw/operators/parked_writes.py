@@ -61,12 +61,12 @@ class ParkedWrites:
         version of the image, if any.
         """
         read = self._store.read()
-        row = self._at(read, position)
+        row = self._get(read, position)
         _, *chain = islice(self._queue.chain(read, row), self._batch_max)
         image = self._catalogue.registered(read, row["write"]["uuid"])
         return {**row, "chain": chain, "registered": None if image is None or "unregistered" in image else image}
 
-    def _at(self, txn: Txn, position: int) -> ParkedRow:
+    def _get(self, txn: Txn, position: int) -> ParkedRow:
         row = self._queue.parked_at(txn, position)
         if row is None:
             raise NotFound(f"no write is parked as position {position}: see `zonegw parked list`")
@@ -76,7 +76,7 @@ class ParkedWrites:
         """Return the parked write at `position`. Raises NotFound, or Conflict if it depends on an earlier parked
         write.
         """
-        row = self._at(txn, position)
+        row = self._get(txn, position)
         if self.retries.waits(txn, row):
             raise Conflict(f"position {position} depends on position {row['behind']}: use that one")
         return row
@@ -91,7 +91,7 @@ class ParkedWrites:
         """
         read = self._store.read()
         head = self._head(read, position)
-        uuid = await self._renamed(head) if new_uuid else head["write"]["uuid"]
+        uuid = await self._choose_new_uuid(head) if new_uuid else head["write"]["uuid"]
         if not new_uuid and self.retries.names_another(read, head):
             raise Conflict(
                 f"the registry has another image with the UUID {uuid}: retry with --new-uuid, or discard the write"
@@ -99,7 +99,7 @@ class ParkedWrites:
         staged = partial(self._activity.staged.move, uuid=head["write"]["uuid"], heir=uuid)
         return {"uuid": uuid, "retried": await self.retries.retry(head, uuid, staged if new_uuid else None)}
 
-    async def _renamed(self, head: ParkedRow) -> str:
+    async def _choose_new_uuid(self, head: ParkedRow) -> str:
         """Return a new UUID for retrying the parked create `head`. Raises Conflict if the image can't safely get one
         now.
         """
@@ -113,8 +113,8 @@ class ParkedWrites:
             raise Conflict("the registry has this image: retry without --new-uuid")
         if self._activity.transfer(command["uuid"]) is not None or self._activity.jobs.is_busy(command["uuid"]):
             raise Conflict("data of the image are being uploaded or imported: wait for the end")
-        for place in _locations(self._queue.chain(read, head)):
-            if owners.owner(read, place["key"]) not in (None, command["uuid"]):
+        for location in _locations(self._queue.chain(read, head)):
+            if owners.owner(read, location["key"]) not in (None, command["uuid"]):
                 # The database was restored from an older copy, and the write was retried after that copy was made.
                 raise Conflict("the image's data belong to another image by now: discard the write")
         return str(uuid4())
@@ -122,19 +122,19 @@ class ParkedWrites:
     async def retry_all(self, code: str) -> dict[str, Any]:
         """Retry all writes that were parked for the reason `code`, in the background. Returns the job, and as "parked"
         the number of parked writes by reason, without those that depend on others."""
-        parked = await self._reasons()
+        parked = await self._count_by_reason()
         job = self.retries.retry_all(code)
         await self._store.durable()
         return {**job, "parked": parked}
 
-    async def _reasons(self) -> Counter[str]:
-        found: Counter[str] = Counter()
+    async def _count_by_reason(self) -> Counter[str]:
+        counts: Counter[str] = Counter()
         after = 0
         while rows := self.listed(after, self._batch_max):
-            found.update(row["reason"]["code"] for row in rows if row["behind"] is None)
+            counts.update(row["reason"]["code"] for row in rows if row["behind"] is None)
             after = rows[-1]["write"]["position"]
             await asyncio.sleep(0)  # there may be a million of them
-        return found
+        return counts
 
     # Discard.
 
@@ -171,9 +171,9 @@ class ParkedWrites:
                 self._queue.unpark(txn, PendingWrite(**row["write"]))
             self._catalogue.remove_patches(txn, uuid, [row["write"]["position"] for row in rows])
             others = _locations(self._queue.parked_of(txn, uuid))
-            owned = self._catalogue.data_keys(txn, uuid) | {place["key"] for place in others}
-            added = (place for place in _locations(rows) if place["key"] not in owned)
-            unowned = [place for place in added if owners.owner(txn, place["key"]) in (None, uuid)]
+            owned = self._catalogue.data_keys(txn, uuid) | {location["key"] for location in others}
+            added = (location for location in _locations(rows) if location["key"] not in owned)
+            unowned = [location for location in added if owners.owner(txn, location["key"]) in (None, uuid)]
             self._garbage.discard(txn, unowned, "an operator has discarded its parked write")
             if head["write"]["command"]["op"] == "create_image" and not is_registered:
                 self._activity.image_deleted(txn, uuid)

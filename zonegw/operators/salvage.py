@@ -101,11 +101,11 @@ class SalvageHandlers:
         staged = read.row("staged", key_of(uuid))
         # Locations that the registry never accepted come first, because their data are nowhere else.
         writes = [*pending, *(row["write"] for row in parked)]
-        named = [*_added(writes), *locations]
+        candidates = [*_added_locations(writes), *locations]
         if staged:
-            named.append(staged)
-        copies = {at["key"]: at for at in named if self._is_here(read, uuid, at)}
-        ending = {self._own.zone, *zone_end.retired_zones(read)}
+            candidates.append(staged)
+        copies = {location["key"]: location for location in candidates if self._is_here(read, uuid, location)}
+        excluded_zones = {self._own.zone, *zone_end.retired_zones(read)}
         return {
             "uuid": uuid,
             "image": image,
@@ -113,7 +113,9 @@ class SalvageHandlers:
             "pending": pending,
             "parked": parked,
             "copies": list(copies.values()),
-            "alone": not any(at["zone"] not in ending and at["status"] == "active" for at in locations),
+            "alone": not any(
+                location["zone"] not in excluded_zones and location["status"] == "active" for location in locations
+            ),
         }
 
     def _is_here(self, read: Txn, uuid: str, location: Location) -> bool:
@@ -124,15 +126,20 @@ class SalvageHandlers:
         """Respond with the image data that the path's data store holds under the path's key."""
         store = request.match_info["store"]
         key = request.match_info["key"]
-        found = await self._own.find_in(store, key) if is_valid(key) else None
-        if found is None:
+        data = await self._own.find_in(store, key) if is_valid(key) else None
+        if data is None:
             raise NotFound(f"data store {store} has no data under the key {key:.60}")
-        return await send_data(request, found, self._limits)
+        return await send_data(request, data, self._limits)
 
 
-def _added(writes: list[PendingWriteRow]) -> list[Location]:
+def _added_locations(writes: list[PendingWriteRow]) -> list[Location]:
     commands = (write["command"] for write in writes)
-    return [at for command in commands if command["op"] == "update_image" for at in command.get("add_locations", ())]
+    return [
+        location
+        for command in commands
+        if command["op"] == "update_image"
+        for location in command.get("add_locations", ())
+    ]
 
 
 def _create_request(image: Image) -> dict[str, Any]:

@@ -92,7 +92,7 @@ def patches(world: World) -> Patches:
         (offline, "answering", none_answers),
         (ingest, "mint_key", lambda: new_uuid().hex),
         (leases, "LEASE_RENEWALS", uploads.LEASE_RENEWALS),
-        (Background, "_note", failed),
+        (Background, "_record_failure", failed),
     ]
 
 

@@ -88,8 +88,8 @@ DEFAULTS: Mapping[str, str] = {
 """The default rule of each action that a gateway supports.
 
 They are Glance's defaults, plus two actions that Glance lacks. `operate_zone` covers the console's status and parked
-writes, and the drill results, findings and restore leases of `zonegw server`. `copy_image_for_clones` covers a copy
-into this zone's Ceph, which Nova requests with its user's token.
+writes, and the gateway's routes for `zonegw server`. `copy_image_for_clones` covers a copy into this zone's Ceph, which
+Nova requests with its user's token.
 """
 
 ONLY_IN_GLANCE: Mapping[str, str] = {

@@ -428,7 +428,9 @@ class Limits(ListenerLimits):
     orphans_scan_max: Count = 200_000
     """Maximum number of possibly orphaned objects for which one pass over all metadata searches an owning image."""
     fates_ask_s: Amount = 600
-    """Interval at which the registry is polled for the deletion status of images that a resync did not find."""
+    """Interval at which the registry is polled for the deletion status of images that have data in this zone, but are
+    missing from its catalogue.
+    """
     deletions_batch_max: Count = 512
     """Maximum number of images in one request for their deletion status. The registry accepts no more."""
     store_probe_max_s: Amount = 1.5

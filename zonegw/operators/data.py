@@ -75,7 +75,7 @@ class DataHandlers:
     async def deleted(self, request: web.Request) -> web.Response:
         """List the deleted or lost images whose data this zone retains.
 
-        `images` is the trash, in the order in which the data will be removed. `held` has the deletions that the
+        `images` is the trash, ordered by the end of the retention period. `held` has the deletions that the
         registry has yet to confirm, and `unregistered` the images that the registry has lost.
         """
         _, held = await self._held.release(None)

@@ -67,7 +67,7 @@ class Background:
         while True:
             try:
                 await run()
-                error: Exception = RuntimeError("it ended by itself")
+                error: Exception = RuntimeError("the task returned unexpectedly")
             except Exception as raised:
                 if is_fatal(raised):
                     raise
@@ -89,7 +89,7 @@ class Background:
         count = before.count + 1 if before else 1
         # The same failure again needs no second traceback.
         trace = None if before and before.error == text else error
-        logger.error("task %s failed (%d times), goes on in %.1f s: %s", name, count, delay_s, text, exc_info=trace)
+        logger.error("task %s failed (%d times), restarting in %.1f s: %s", name, count, delay_s, text, exc_info=trace)
         self._failures[name] = Failure(text, count, time.monotonic() + delay_s + self._limits.task_restart_max_s)
 
     def failure(self, name: str) -> Failure | None:

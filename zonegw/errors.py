@@ -175,8 +175,8 @@ class DiskDamaged(Unavailable):
     definite = False  # the row may have been read for the response to a completed write
 
     def __init__(self, table: str) -> None:
-        advice = f"a row of the table {table}; move data_dir away, and run `zonegw rejoin`"
-        super().__init__("the database of this gateway is damaged; try again", cause=advice, retry_after_s=1)
+        advice = f"a row of the table {table} is corrupt; move data_dir away, and run `zonegw rejoin`"
+        super().__init__("the database of this gateway is corrupt; try again", cause=advice, retry_after_s=1)
 
 
 class ZoneRetired(Unavailable):

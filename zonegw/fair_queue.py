@@ -110,7 +110,7 @@ def waiting_metrics() -> Iterator[Metric]:
     waiting: Counter[str] = Counter()
     for queue in _QUEUES:
         waiting[queue.what.partition(" (")[0]] += queue.waiting
-    yield readings("zonegw_waiting", "Requests and transfers that wait for a place", "queue", waiting)
+    yield readings("zonegw_waiting", "Requests and transfers that wait for a free slot, by queue", "queue", waiting)
 
 
 class _Slot:

@@ -131,8 +131,9 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
 
 
 async def _reload_when(hung_up: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
-    """Reload the settings whenever SIGHUP sets the event `hung_up`, and log the result. Runs until cancelled, even if the
-    files are invalid.
+    """Reload the settings whenever SIGHUP sets the event `hung_up`, and log the result.
+
+    Runs until cancelled, even if the files are invalid.
     """
     while await hung_up.wait():
         hung_up.clear()
@@ -141,7 +142,10 @@ async def _reload_when(hung_up: asyncio.Event, running: Gateway | GroupGateway |
         except Exception as error:
             is_defect = not isinstance(error, ConfigError | OSError)
             logger.error(
-                "SIGHUP: the earlier rules stay in force: %s", error, exc_info=is_defect, extra=logs.STATE_CHANGE
+                "SIGHUP: reloading failed, so the earlier rules stay in force: %s",
+                error,
+                exc_info=is_defect,
+                extra=logs.STATE_CHANGE,
             )
         else:
             logger.info("SIGHUP: %s were read again; other settings need a restart", reloaded, extra=logs.STATE_CHANGE)

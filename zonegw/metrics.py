@@ -14,22 +14,22 @@ from zonegw import aliases
 _GAUGES = {
     "online": "1 while the gateway's state is online",
     "staleness_seconds": "Age of the catalogue; NaN until the registry has responded",
-    "queue_depth": "Pending writes",
+    "queue_depth": "Pending writes that wait to be sent to the registry",
     "queue_depth_limit": "Pending writes beyond which writes are refused (limits.queue_depth_max)",
     "queue_oldest_seconds": "Age of the oldest pending write",
     "drain_estimate_seconds": "Estimated time until the write queue is empty; NaN while it does not shrink",
     "link_round_trip_seconds": "Duration of the last heartbeat to the registry; NaN during a partition",
     "link_sent_bytes_per_second": "Throughput to the registry and other zones over the last minute",
     "link_received_bytes_per_second": "Throughput from the registry and other zones over the last minute",
-    "parked": "Parked writes",
-    "quarantined": "Records that could not be processed and are set aside",
+    "parked": "Parked writes, which wait in the dead-letter queue for an operator",
+    "quarantined": "Records that could not be processed and are quarantined",
     "public_images_held": "Public images that boot in this zone during a partition",
     "public_images_lacking": "Public images that can't boot during a partition, except hidden and superseded builds",
     "images_lacking_data": "Images whose data are missing in this zone",
-    "tasks_failed": "Background tasks that failed and are started again",
+    "tasks_failed": "Background tasks that have recently failed and are restarted",
     "ids_on_hand": "Unused image numbers in this gateway's ID blocks",
     "ids_low": "1 while few image numbers are left for the rate at which they are used",
-    "runway_seconds": "How long the image numbers last at the current rate; NaN when none was taken",
+    "runway_seconds": "How long the image numbers last at the current rate; NaN while none are being used",
     "feed_revision": "Revision that the catalogue has reached",
     "catalogue_images": "Images in the catalogue",
     "storage_full": "1 while writes that add data or metadata are refused for lack of space",
@@ -47,7 +47,7 @@ _GAUGES = {
     "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
     "copied_image_bytes": "Size of all images that this zone has copied from others",
     "copied_link_bytes": "Bytes on the link for the images that this zone has copied",
-    "deletions_to_confirm": "Deletions that are still to be confirmed to the registry",
+    "deletions_to_confirm": "Deletions that this zone has yet to confirm to the registry",
     "deleted_images_kept": "Deleted images in the trash",
     "deleted_data_held_bytes": "Data of deleted images that a partitioned zone retains until it reaches the registry",
     "data_removals_refused": "Objects that garbage collection has failed to delete",
@@ -63,7 +63,7 @@ _GAUGES = {
     "data_scrub_bytes_per_second": "The scrub's configured throughput, or the average of a pass that is slower",
     "notifications_waiting": "Notifications that the broker has yet to confirm",
     "notifications_oldest_seconds": "Age of the oldest notification that the broker has yet to confirm",
-    "notifications_dropped_total": "Notifications of this zone for which there was no space",
+    "notifications_dropped_total": "Notifications that this zone has dropped for lack of space",
     # Only in a group.
     "group_leads": "1 while this gateway leads its group",
     "group_has_leader": "1 while this peer knows a leader of its group",
@@ -159,9 +159,9 @@ class GatewayMetrics(PeerMetrics):
         self.drained = Counter("zonegw_drained", "Writes sent to the registry, by result", ["verdict"], registry=own)
         self._fetches = Counter("zonegw_fetches", "Fetches of other zones' data by outcome", ["outcome"], registry=own)
         self._fetch_failures = Counter(
-            "zonegw_fetch_failures", "Failed fetches by the zone that was asked first", ["from_zone"], registry=own
+            "zonegw_fetch_failures", "Failed fetches by the zone that was tried first", ["from_zone"], registry=own
         )
-        self._fetched = Counter("zonegw_fetched_bytes", "Bytes that fetches have received", registry=own)
+        self._fetched = Counter("zonegw_fetched_bytes", "Bytes of image data fetched from other zones", registry=own)
         self._sessions_lost = Counter(
             "zonegw_sessions_lost", "Sessions that the registry fenced or found diverged", registry=own
         )

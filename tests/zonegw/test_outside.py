@@ -34,7 +34,7 @@ def test_no_proxy_exempts_hosts_domains_and_networks(monkeypatch, no_proxy, dire
 def test_a_variable_that_names_no_http_proxy_is_named_without_its_value(monkeypatch):
     monkeypatch.setenv("all_proxy", "socks5://site:hunter2@proxy.example")
     with pytest.raises(
-        ConnectionError, match=r"^the gateway's variable all_proxy must have the form http://HOST:PORT$"
+        ConnectionError, match=r"^the gateway's environment variable all_proxy must have the form http://HOST:PORT$"
     ):
         proxy_for(URL("https://a.example/"))
 
@@ -46,7 +46,7 @@ async def test_keystone_with_a_private_certificate_needs_its_file_and_nothing_el
     (password := tmp_path / "password").write_text("x")
     assert trusting(trusted).verify_mode == ssl.CERT_REQUIRED
     with closing_server(lambda _: b"HTTP/1.1 418 X\r\nContent-Length: 0\r\n\r\n", tls) as url:
-        for ca_file, reason in ((trusted, "answered a login with 418"), (None, "is refused .*ca_file")):
+        for ca_file, reason in ((trusted, "responded to a login with 418"), (None, "is refused .*ca_file")):
             config = KeystoneAuth(
                 url=url, user="u", project="p", password_file=password, ca_file=ca_file, wait_max_s=60
             )

@@ -122,11 +122,11 @@ def _parse_rules(text: str, file: Path) -> dict[str, Written]:
 
 
 def _syntax_error(text: str, file: Path, error: Exception) -> ConfigError:
-    problem = "policy.file is not YAML with a rule for each name"
+    problem = "policy.file is not YAML that maps names to rules"
     if entry := _WITHOUT_SPACE.search(text):
-        hint = f"a colon and a space follow the name: {entry[1]}: {entry[2]}"
+        hint = f"write a colon and a space after the name: {entry[1]}: {entry[2]}"
         return typed_files.syntax_error(file, text, typed_files.line_at(text, entry.start()), problem, hint)
     lines = re.findall(r"line (\d+), column", str(error)) or ["1"]
     # A block begins at the top, whereas an open quote or a key without a colon is noticed only in a later line.
     line = int(lines[0 if "while scanning" in str(error) else -1])
-    return typed_files.syntax_error(file, text, line, problem, 'write each like "delete_image": "role:admin"')
+    return typed_files.syntax_error(file, text, line, problem, 'write each rule like "delete_image": "role:admin"')

@@ -104,7 +104,7 @@ class Rules:
         elif str(_parsed(rule)) == "!" and rule.strip("() \n") != "!":
             character = odd_character(rule)
             odd = f", and has {character}" if character else ""
-            problem = f"{rule!r} is no rule of oslo.policy{odd}; {_suggest_rule(rule)}"
+            problem = f"{rule!r} is not a valid oslo.policy rule{odd}; {_suggest_rule(rule)}"
         else:
             return _parsed(_BARE_WORD.sub(rf"\1{WORD}:\2", rule))
         self._report(written, problem, is_error=True)
@@ -124,7 +124,9 @@ class Rules:
                 self._report(written, f"{term} {problem}", is_error=term.kind in ("http", "https"))
             elif meant := _suggest_term(term):
                 self._suspect.add(str(term))
-                warn(written.about(f"{term} will hardly match, and grants nothing under `not`; did you mean {meant}?"))
+                warn(
+                    written.about(f"{term} is unlikely to match, and grants nothing under `not`; did you mean {meant}?")
+                )
             elif only is not None and not only.issuperset(_FIELD.findall(term.match)):
                 known = ", ".join(sorted(only - {"tenant"})) or "none"
                 warn(written.about(f"{term} is always false, as in Glance; the fields of this action are: {known}"))
@@ -239,7 +241,7 @@ def _why_broken(term: Check) -> str | None:
     kind = term.kind
     match = term.match
     if kind in ("http", "https"):
-        return "asks an HTTP server, which is not supported"
+        return "calls an HTTP server, which is not supported"
     if odd := odd_character(match if _constant(kind) else str(term)):
         return f"has {odd}; type it with plain characters: {plain(str(term))}"
     try:

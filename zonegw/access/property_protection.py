@@ -123,7 +123,7 @@ def _roles(written: Any, key: str) -> frozenset[str]:
         raise ConfigError(f'{key} must be a list of roles, like ["admin"] or ["@"]')
     roles = frozenset(role.lower() for item in written for role in items_in(key, item))
     if NOBODY in roles and len(roles) > 1:
-        warn(f'{key}: "!" refuses all roles, also those beside it: remove it or them')
+        warn(f'{key}: "!" refuses all roles, even the others in this list: remove either "!" or those roles')
     for role in sorted(roles):
         if re.search(r"^(\*|role:|rule:|!.)|\s", role):
             warn(f'{key}: {role!r} is taken for the name of one role; write ["admin", "member"], or ["@"] for all')

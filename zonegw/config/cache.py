@@ -46,5 +46,5 @@ class CacheRules:
 
     def __post_init__(self) -> None:
         rate = self.bandwidth_max_bytes_per_s
-        sentence = f"cache.bandwidth_max_bytes_per_s must be 0 (no bound) or at least {BANDWIDTH_MIN}, not {rate}"
+        sentence = f"cache.bandwidth_max_bytes_per_s must be 0 (no limit) or at least {BANDWIDTH_MIN}, not {rate}"
         require((rate == 0 or rate >= BANDWIDTH_MIN, sentence))

@@ -174,9 +174,9 @@ class Auth:
         key = f"auth.projects.{printable(line)}"
         meant = keystone_form(typed)
         if meant is None:
-            warn(f"{key}: {typed!r} is not an ID as Keystone makes them; {_FIND_ID}")
+            warn(f"{key}: {typed!r} does not have the format of a Keystone ID; {_FIND_ID}")
         elif "-" in typed:  # it may be a real ID, and a change of owners can't be undone
-            warn(f"{key}: {typed!r} is not an ID as Keystone makes them; did you mean {meant}?")
+            warn(f"{key}: {typed!r} does not have the format of a Keystone ID; did you mean {meant}?")
         elif meant != typed:
             warn(f"{key}: {typed!r} is read as {meant}; write that")
             return meant
@@ -323,7 +323,7 @@ class Config:
             if (local := self.projects.outward(project)) != project:
                 warn(f"quotas.projects.{project} has no effect: write the project's ID in this zone, {local}")
             elif auth.methods == ("keystone",) and keystone_form(project) is None:
-                warn(f"quotas.projects.{printable(project)}: that is not an ID as Keystone makes them; {_FIND_ID}")
+                warn(f"quotas.projects.{printable(project)} does not have the format of a Keystone ID; {_FIND_ID}")
         require(
             (
                 self.prefetch_store in (None, *own_stores),
@@ -381,12 +381,12 @@ class Config:
             ),
             (
                 all(store.zone != self.zone for store in self.stores),
-                f"stores: leave zone out of the entries of this zone's own stores (zone {self.zone})",
+                f"stores: remove the key `zone` from the entries of this zone's own stores (zone {self.zone})",
             ),
             (
                 len(tenants) <= self.limits.tenants_max and query_bytes(tenants) <= self.limits.tenants_query_max_bytes,
                 f"registry.tenants names {len(tenants)} projects, more than limits.tenants_max or "
-                "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds the images of all",
+                "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds all images",
             ),
         )
 

@@ -118,7 +118,7 @@ class GroupRules:
         require(
             (
                 not any(declared) or (all(declared) and self.api_listen is not None),
-                "a declared gateway needs all of group.name, authority, raft_peers, api_peers and api_listen",
+                "static membership needs all of group.name, authority, raft_peers, api_peers and api_listen",
             ),
             (
                 not all(declared) or self.name in self.raft_peers,
@@ -128,7 +128,10 @@ class GroupRules:
                 self.raft_peers.keys() == self.api_peers.keys(),
                 "group.raft_peers and group.api_peers must have the same names",
             ),
-            (len(set(addresses)) == len(addresses), "group.raft_peers and group.api_peers have an address twice"),
+            (
+                len(set(addresses)) == len(addresses),
+                "group.raft_peers and group.api_peers have an address twice: give each listener its own",
+            ),
             (
                 self.copies_min is None or self.copies_min <= self.copies,
                 f"group.copies_min must be at most group.copies ({self.copies}), not {self.copies_min}",

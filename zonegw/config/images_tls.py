@@ -60,5 +60,7 @@ class Renewable(ssl.SSLContext):
             try:
                 self.load(*self._files)
             except ConfigError as error:
-                logger.warning("the earlier certificate stays in use: %s", error)
+                logger.warning(
+                    "the Images API's new certificate can't be loaded, so the previous one stays in use: %s", error
+                )
         return self._current.wrap_bio(*arguments, **options)

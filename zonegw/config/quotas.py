@@ -23,7 +23,7 @@ NAMES = (SIZE, STAGE, COUNT, UPLOADING)
 UNBOUNDED = -1
 MIB = 1 << 20
 
-Quota = Annotated[int, Meta(ge=UNBOUNDED, description=f"a whole number, or {UNBOUNDED} for no bound")]
+Quota = Annotated[int, Meta(ge=UNBOUNDED, description=f"a whole number, or {UNBOUNDED} for no limit")]
 
 
 def _mebibytes(value: Any, _key: str, _base: Path) -> int:
@@ -38,7 +38,7 @@ def _mebibytes(value: Any, _key: str, _base: Path) -> int:
 SizeQuota = Annotated[
     int,
     Parsed(_mebibytes),
-    Meta(description=f'a whole number of MiB, a size like "2TB" or "1.5 GiB", or {UNBOUNDED} for no bound'),
+    Meta(description=f'a whole number of MiB, a size like "2TB" or "1.5 GiB", or {UNBOUNDED} for no limit'),
 ]
 
 
@@ -84,7 +84,7 @@ class QuotaRules(ProjectQuotas):
             meant = keystone_form(typed)
             if meant and meant != typed:
                 is_alone = meant not in self.projects and self.spellings.setdefault(meant, typed) == typed
-                effect = "write that" if is_alone else "another table has that ID, and holds for it: merge them"
+                effect = "write that" if is_alone else "another table has that ID and takes precedence: merge them"
                 warn(f"quotas.projects.{printable(typed)} is read as {meant}; {effect}")
         if self.keystone_region and not self.keystone:
             warn("quotas.keystone_region has no effect without keystone = true")

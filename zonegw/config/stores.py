@@ -85,7 +85,7 @@ class StoreConfig:
 
     def __post_init__(self) -> None:
         require((self.zone is None or not self.aliases, f"{self.key}: only this zone's own stores have aliases"))
-        require((self.zone is None or not self.default, f"{self.key}: a store of another zone is no default"))
+        require((self.zone is None or not self.default, f"{self.key}: a store of another zone can't be the default"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,7 +182,7 @@ class S3Config(DeduplicableConfig):
         require(
             (
                 bool(self.access_key) == (self.secret_key_file is not None),
-                f"{self.key}: access_key and secret_key_file belong together",
+                f"{self.key}: access_key and secret_key_file must be set together",
             ),
             (
                 bool(self.access_key) or self.zone is not None,

@@ -16,5 +16,5 @@ async def whole_body(response: aiohttp.ClientResponse, max_bytes: int = ANSWER_M
     async for piece in response.content.iter_any():
         body += piece
         if len(body) > max_bytes:
-            raise TooLong(f"its answer has more than {max_bytes} bytes")
+            raise TooLong(f"the server's response has more than {max_bytes} bytes")
     return bytes(body)

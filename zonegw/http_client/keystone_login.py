@@ -47,10 +47,10 @@ async def log_in(http: aiohttp.ClientSession, url: str, request: Document) -> tu
             )
         token = response.headers.get("X-Subject-Token")
         if response.status == 404:
-            raise ConnectionError("Keystone answered a login with 404: its URL must end in /v3")
+            raise ConnectionError("Keystone responded to a login with 404: its URL must end in /v3")
         if response.status != 201 or token is None:
-            raise ConnectionError(f"Keystone answered a login with {response.status}")
+            raise ConnectionError(f"Keystone responded to a login with {response.status}")
         try:
             return token, msgspec.json.decode(await whole_body(response), type=_LoginResponse).token
         except (TooLong, ValueError, RecursionError) as error:
-            raise ConnectionError(f"Keystone's answer to a login can't be read: {error}") from None
+            raise ConnectionError(f"Keystone's response to a login can't be read: {error}") from None

@@ -26,7 +26,7 @@ def refused_certificate(error: aiohttp.ClientConnectorCertificateError) -> str:
     reason = getattr(error.certificate_error, "verify_message", error.certificate_error)
     return (
         f"the certificate of {error.host}:{error.port} is refused ({reason}): it must be valid now, name that host, "
-        "and be of an authority in `ca_file`"
+        "and be issued by an authority in `ca_file`"
     )
 
 
@@ -48,7 +48,7 @@ def proxy_for(url: URL) -> URL | None:
         proxy = URL(text if "://" in text else f"http://{text}")
         if proxy.scheme in ("http", "https") and proxy.host and proxy.port:
             return proxy
-    raise ConnectionError(f"the gateway's variable {name} must have the form http://HOST:PORT")
+    raise ConnectionError(f"the gateway's environment variable {name} must have the form http://HOST:PORT")
 
 
 def _variable(name: str) -> str:

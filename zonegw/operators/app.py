@@ -52,12 +52,12 @@ async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamR
         return json_response({"error": str(error)}, status=error.http_status)
     except web.HTTPException as error:
         note(request, reason=error.reason)
-        unknown = f"this gateway has no {request.method} {request.path}: it may be of another release than the command"
+        unknown = f"this gateway has no {request.method} {request.path}: its release may differ from the command's"
         return json_response({"error": unknown if error.status == 404 else error.reason}, status=error.status)
     except Exception as error:
         note(request, reason=f"{type(error).__name__}: {error}")
         logger.exception("%s %s failed", request.method, request.path)
-        return json_response({"error": "the gateway failed to answer; its log has the reason"}, status=500)
+        return json_response({"error": "the gateway failed to process the request; its log has the reason"}, status=500)
 
 
 def json_response(document: Any, *, status: int = 200) -> web.Response:

@@ -98,7 +98,7 @@ class CacheHandlers:
                 uuid, int(size) if size.isdecimal() else None, request.content.iter_any()
             )
         except OSError as error:
-            raise BadRequest(f"nothing was kept of the file: {error}") from None
+            raise BadRequest(f"the file could not be stored, and was discarded: {error}") from None
         await self._cached.durable()
         return json_response(self._row(uuid, None) | {"taken": is_taken})
 

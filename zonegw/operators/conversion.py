@@ -24,5 +24,5 @@ class ConversionHandlers:
 
     async def progress(self, request: web.Request) -> web.Response:
         if self._conversion.progress is None:
-            raise NotFound("the conversion has ended with a restart or a change of leader: begin it again to go on")
+            raise NotFound("a restart or a change of leader has stopped the conversion: start it again to continue")
         return json_response(asdict(self._conversion.progress))

@@ -66,7 +66,7 @@ class DataHandlers:
         keys = body.get("keys")
         hours = body.get("older_than_h")
         if keys is None and (body.get("all") is not True or hours is None):
-            raise BadRequest("the body must have keys, or all and older_than_h")
+            raise BadRequest('the body must have "keys", or both "all": true and "older_than_h"')
         if keys is not None and (not isinstance(keys, list) or not all(isinstance(key, str) for key in keys)):
             raise BadRequest("keys must be a list of strings")
         deleted = await self._orphans.delete(keys, None if hours is None else _hours(hours))

@@ -112,7 +112,7 @@ class GlanceHandlers:
             async with asyncio.timeout(_SETTLE_MAX_S):
                 while any(write.position <= last for write in islice(self._queue.pending(self._store.read()), 1)):
                     if not self._uplink.up:
-                        raise RegistryAway("the link is down")
+                        raise RegistryAway("the registry link is down")
                     await asyncio.sleep(_POLL_S)
                 await self._reached(await self._uplink.confirmed_position())
         except TimeoutError:
@@ -255,7 +255,7 @@ class GlanceHandlers:
         try:
             return json_response(await self._copies.write(uuid, request.content.iter_any(), expected))
         except ConnectionResetError:
-            raise BadRequest("the command has ended during the copy; nothing was kept") from None
+            raise BadRequest("the client disconnected during the copy, so the partial data were discarded") from None
 
     async def put(self, body: _RequestBody) -> list[Result]:
         return await self._zone.put(_parse(body.items, list[Offer]), dry_run=body.dry_run)
@@ -305,7 +305,7 @@ def _route(verb: Callable[[_RequestBody], Awaitable[object]]) -> web.RouteDef:
         try:
             return json_response(await verb(_parse(await json_object(request), _RequestBody)))
         except RegistryAway as error:
-            raise Degraded(f"this needs the registry ({error}): try again when it is back") from error
+            raise Degraded(f"this command needs the registry ({error}): try again when it is reachable") from error
         except RegistryRefused as refused:
             raise Conflict(refused.message) from refused
 
@@ -316,7 +316,7 @@ def _parse(value: object, kind: type[Parsed]) -> Parsed:
     try:
         return msgspec.convert(value, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise BadRequest(f"the command may be of another release than the gateway: {error}") from None
+        raise BadRequest(f"invalid request; the command's release may differ from the gateway's: {error}") from None
 
 
 def _glance_uuid(image: Image) -> str:

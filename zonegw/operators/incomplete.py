@@ -89,7 +89,7 @@ class IncompleteHandlers:
             raise DataUnavailable("its data can't be read now")
         async with aclosing(data.read(0, min(data.size, offset + len(magic)), offset + len(magic))) as pieces:
             head = b"".join([piece async for piece in pieces])
-        return None if head[offset:] == magic else f"its data don't begin as {image['disk_format']} does"
+        return None if head[offset:] == magic else f"its data don't begin with a {image['disk_format']} header"
 
 
 def _row(image: Image, why: str) -> dict[str, Any]:

@@ -69,7 +69,7 @@ class ParkedWrites:
     def _get(self, txn: Txn, position: int) -> ParkedRow:
         row = self._queue.parked_at(txn, position)
         if row is None:
-            raise NotFound(f"no write is parked as position {position}: see `zonegw parked list`")
+            raise NotFound(f"no write is parked at position {position}: see `zonegw parked list`")
         return row
 
     def _head(self, txn: Txn, position: int) -> ParkedRow:
@@ -78,7 +78,7 @@ class ParkedWrites:
         """
         row = self._get(txn, position)
         if self.retries.waits(txn, row):
-            raise Conflict(f"position {position} depends on position {row['behind']}: use that one")
+            raise Conflict(f"position {position} depends on position {row['behind']}: retry or discard that write")
         return row
 
     # Retry.
@@ -105,14 +105,14 @@ class ParkedWrites:
         """
         command = head["write"]["command"]
         if command["op"] != "create_image":
-            raise Conflict("only the create of an image can be retried with --new-uuid")
+            raise Conflict("only a write that creates an image can be retried with --new-uuid")
         if self._catalogue.registered(self._store.read(), command["uuid"]) is None or not self._garbage.has_caught_up():
             await self._confirmed()
         read = self._store.read()
         if self._catalogue.registered(read, command["uuid"]) and not self.retries.names_another(read, head):
             raise Conflict("the registry has this image: retry without --new-uuid")
         if self._activity.transfer(command["uuid"]) is not None or self._activity.jobs.is_busy(command["uuid"]):
-            raise Conflict("data of the image are being uploaded or imported: wait for the end")
+            raise Conflict("data of the image are being uploaded or imported: retry when that has finished")
         for location in _locations(self._queue.chain(read, head)):
             if owners.owner(read, location["key"]) not in (None, command["uuid"]):
                 # The database was restored from an older copy, and the write was retried after that copy was made.

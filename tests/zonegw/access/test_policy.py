@@ -123,8 +123,8 @@ def test_the_policy_file_of_a_glance_works_as_it_is(tmp_path: Path) -> None:
     ("overrides", "said"),
     [
         ({"fly": "role:admin"}, "policy.fly is an unknown action"),
-        ({"add_image": "root"}, "is no rule of oslo.policy"),
-        ({"add_image": "role:admin or"}, "is no rule of oslo.policy"),
+        ({"add_image": "root"}, "is not a valid oslo.policy rule"),
+        ({"add_image": "role:admin or"}, "is not a valid oslo.policy rule"),
         ({"add_image": ["role:admin"]}, "must be a rule"),
         ({"add_image": "http://policy.example/check"}, "HTTP server"),
     ],

@@ -67,9 +67,9 @@ def test_paths_in_entries_are_relative_to_the_file(tmp_path: Path) -> None:
         ([SWIFT | {"container": "a/b"}], "without a slash"),
         ([SWIFT | {"auth": "none", "url": "https://x/v1/A"}], "reads a public container"),
         ([S3 | {"secret_key": "hunter2"}], "did you mean .*secret_key_file"),
-        ([{name: value for name, value in S3.items() if name != "access_key"}], "belong together"),
+        ([{name: value for name, value in S3.items() if name != "access_key"}], "must be set together"),
         ([{"name": "s", "type": "s3", "endpoint": "https://x", "bucket": "b"}], "writes to its own stores"),
-        ([S3 | {"zone": "ams", "default": True}], "is no default"),
+        ([S3 | {"zone": "ams", "default": True}], "can't be the default"),
         ([PUBLIC | {"url": ""}], "url must be a URL"),
         ({"name": "default"}, "write each store as a table"),
     ],
@@ -88,5 +88,5 @@ def test_errors_contain_no_secrets_from_the_file(tmp_path: Path) -> None:
 def test_an_entry_must_not_name_the_own_zone(tmp_path: Path) -> None:
     text = config.render(zone="fra", gateway="g", data_dir="d", listen="127.0.0.1:0", endpoints=["http://x"])
     raw = tomllib.loads(text) | {"stores": [PUBLIC | {"zone": "fra"}]}
-    with pytest.raises(ConfigError, match="leave zone out"):
+    with pytest.raises(ConfigError, match="remove the key `zone`"):
         config.parse(raw, tmp_path)

@@ -109,7 +109,7 @@ def test_a_misspelt_name_widens_nothing_and_a_repeated_one_is_named(load):
         ("delete_image: role:a && role:b", "role:a and role:b"),
         ("delete_image: rule:context_is_admn", "rule:context_is_admin"),
         ("delete_image:", "must be a rule"),
-        ("delete_image: @", "write each like"),
+        ("delete_image: @", "write each rule like"),
     ],
 )
 @pytest.mark.parametrize("before", ["# ours", "copy_image: role:admin"])

@@ -443,7 +443,7 @@ async def test_operators_find_what_earlier_releases_have_accepted(tmp_path, monk
         found = {row["name"]: row["why"] for row in document["incomplete"]}
         assert found.keys() == {"empty", "of [red]Cinder\n", "db-shelved"}
         assert [row["name"] for row in document["suspect"]] == ["short"]
-        assert "don't begin as qcow2" in found["db-shelved"]
+        assert "don't begin with a qcow2 header" in found["db-shelved"]
         with away(tmp_path / "data" / "data"):
             assert "unreadable: 2" in (await run())[1]
 

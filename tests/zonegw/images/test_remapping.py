@@ -146,7 +146,7 @@ async def test_a_fixed_list_of_tenants_without_the_new_id_is_reported(tmp_path: 
     ("lines", "warning"),
     [
         (f'{LOCAL} = "{SHARED}"', None),
-        (f'demo = "{SHARED}"', "'demo' is not an ID as Keystone makes them; `openstack project show"),
+        (f'demo = "{SHARED}"', "'demo' does not have the format of a Keystone ID; `openstack project show"),
         (f'{LOCAL} = "{SHARED[:-1]}"', "openstack project show"),
         (f'{LOCAL} = "{SHARED},{SHARED}"', "openstack project show"),
         (f'{LOCAL.upper()} = "{SHARED}"', f"is read as {LOCAL};"),

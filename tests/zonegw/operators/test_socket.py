@@ -68,7 +68,7 @@ async def test_a_command_prints_the_gateways_refusal(directory: Path) -> None:
         await said(directory, "GET", "/refused")
     with pytest.raises(RuntimeError, match="its log has the reason"):
         await said(directory, "GET", "/broken")
-    with pytest.raises(RuntimeError, match="may be of another release"):
+    with pytest.raises(RuntimeError, match="its release may differ"):
         await said(directory, "GET", "/unheard-of")
 
 

@@ -123,4 +123,4 @@ async def test_operators_see_the_queue_and_the_numbers_on_the_command_line(
         for noun in ("id status", "queue stats", "queue list"):
             assert await said(*noun.split())
         assert await asyncio.to_thread(cli.main, ["queue", "show", "9", *settings]) == 1
-        assert "no write is pending as position 9" in capsys.readouterr().err
+        assert "no write is pending at position 9" in capsys.readouterr().err

@@ -63,7 +63,7 @@ async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Regi
         for verb in ("retry", "discard"):
             with pytest.raises(RuntimeError, match=f"depends on position {first}"):
                 await operator(zone, "POST", f"/parked/{second}/{verb}")
-        with pytest.raises(RuntimeError, match="no write is parked as position 99"):
+        with pytest.raises(RuntimeError, match="no write is parked at position 99"):
             await operator(zone, "POST", "/parked/99/retry")
         shown = await operator(zone, "GET", f"/parked/{first}")
         assert [row["write"]["position"] for row in shown["chain"]] == [second]
@@ -299,7 +299,7 @@ async def test_operators_list_show_retry_and_discard_on_the_command_line(
             return captured.err if code else captured.out
 
         assert "conflict" in await said(0, "show", first)
-        assert "no write is parked as position 99" in await said(1, "discard", "99")
+        assert "no write is parked at position 99" in await said(1, "discard", "99")
         nothing = await said(0, "retry", "--all")
         assert "nothing is parked for session_lost" in nothing
         assert "parked for other reasons: conflict (1). Choose them with --reason CODE" in nothing

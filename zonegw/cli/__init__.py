@@ -1,1 +1,1 @@
-"""The `zonegw` command: one module for each noun."""
+"""The `zonegw` command line. Most commands have the form `zonegw NOUN VERB`, with one module per noun."""

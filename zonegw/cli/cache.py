@@ -1,4 +1,4 @@
-"""`zonegw cache`: image data of other zones that are cached in this one."""
+"""`zonegw cache`: manages the cache of image data from other zones."""
 
 import argparse
 import json
@@ -50,7 +50,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _seed(arguments: argparse.Namespace) -> int:
-    size = arguments.file.stat().st_size if arguments.file.is_file() else ""  # a pipe has none
+    size = arguments.file.stat().st_size if arguments.file.is_file() else ""  # a pipe has no size
     path = f"/cache/{arguments.image}/file?size={size}"
     directory = configured(arguments).data_dir
     with (

@@ -77,7 +77,11 @@ def _bound(name: str, bound: int) -> str:
 
 
 def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> None:
-    """Raise ConfigError with all problems of a configuration: `chosen`, or that of a gateway in `file`."""
+    """Check a configuration against this machine's files, certificates and addresses, and raise ConfigError with the
+    problems found.
+
+    `chosen` is the configuration if it is already loaded. Otherwise a gateway's configuration is loaded from `file`.
+    """
     chosen = chosen or load(file)
     directories: dict[str, Path | None] = {"data_dir": chosen.data_dir}
     listeners = {"monitoring.listen": chosen.monitoring_listen}

@@ -1,4 +1,4 @@
-"""What the commands share: their options, the connection to the running gateway, and printing."""
+"""Code that the `zonegw` commands share: common options, the connection to the running gateway, and printing."""
 
 import argparse
 import functools
@@ -24,7 +24,7 @@ from zonegw.operators.socket import SOCKET, address_of
 
 CONFIG_VARIABLE = "ZONEGW_CONFIG"
 PACKAGED_CONFIG = Path("/etc/zonegw/zonegw.toml")
-# Long enough for a gateway that reads through all of its rows for an answer.
+# Long enough for a response for which the gateway scans its whole database.
 ANSWER_MAX_S = 600
 PIECE_BYTES = 1024 * 1024
 
@@ -36,7 +36,7 @@ Run = Callable[[argparse.Namespace], int]
 
 
 def add_noun(commands: Commands, name: str, text: str, examples: str) -> Commands:
-    """Add the noun `name`; returns the object that its verbs are added to."""
+    """Add the command group `zonegw NAME`, and return the object to which `add_verb` adds its subcommands."""
     noun = commands.add_parser(
         name,
         help=text,
@@ -50,7 +50,7 @@ def add_noun(commands: Commands, name: str, text: str, examples: str) -> Command
 
 
 class ExampleParser(argparse.ArgumentParser):
-    """The parser of a command. Its help has those of the `examples` that use it."""
+    """An argument parser whose help ends with the lines of `examples` that invoke its command."""
 
     def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
         own = "".join(f"{line}\n" for line in examples.splitlines() if f"{line.strip()} ".startswith(f"{prog} "))
@@ -66,7 +66,7 @@ class ExampleParser(argparse.ArgumentParser):
 def add_verb(
     verbs: Commands, name: str, text: str, run: Run, *, description: str | None = None
 ) -> argparse.ArgumentParser:
-    """Add the verb `name` with the options `--config` and `--json`."""
+    """Add the subcommand `name`, which calls `run` and has the options `--config` and `--json`. Return its parser."""
     verb: argparse.ArgumentParser = verbs.add_parser(name, help=text, description=description or _sentence(text))
     add_config(verb)
     verb.add_argument("--json", action="store_true", help="print one JSON document")
@@ -79,14 +79,16 @@ def _sentence(text: str) -> str:
 
 
 def add_config(command: argparse.ArgumentParser) -> None:
-    """Add the option that names the gateway."""
+    """Add the option `--config`, which names the gateway's configuration file."""
     default = os.environ.get(CONFIG_VARIABLE)
     text = f"the gateway's configuration; default: ${CONFIG_VARIABLE}, or {PACKAGED_CONFIG}"
     command.add_argument("--config", type=Path, default=default, metavar="FILE", help=text)
 
 
 def add_login(add: Callable[..., object]) -> None:
-    """Add the options of the `openstack` command that choose the cloud. `add` is an `add_argument`."""
+    """Add the `--os-*` options that choose the cloud, as the `openstack` command has them. `add` is a parser's
+    `add_argument` method.
+    """
     add("--os-cloud", metavar="NAME", help="a cloud in clouds.yaml; default: $OS_CLOUD, or the other OS_* variables")
     text = "default: $OS_REGION_NAME, or the region in clouds.yaml"
     add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
@@ -104,7 +106,7 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 
 
 def configured(arguments: argparse.Namespace) -> config.Config:
-    """The configuration that `--config` names. Raises ConfigError."""
+    """Load the gateway's configuration from the file that `config_file` selects. Raises ConfigError."""
     file = config_file(arguments)
     if {"group", "zone"} & read_toml(file).keys() == {"group"}:
         raise ConfigError(
@@ -115,12 +117,16 @@ def configured(arguments: argparse.Namespace) -> config.Config:
 
 
 def configured_peer(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
-    """The same for a command that has `--witness`."""
+    """Load a witness's configuration if `--witness` is given, and otherwise a gateway's. Raises ConfigError."""
     return config.load_witness(config_file(arguments)) if arguments.witness else configured(arguments)
 
 
 def config_file(arguments: argparse.Namespace) -> Path:
-    """The file that `--config` names, or that of the package. Raises ConfigError."""
+    """Return the path of the configuration file: `--config`, which may name its directory, or else
+    /etc/zonegw/zonegw.toml.
+
+    Raises ConfigError if the default is needed and doesn't exist.
+    """
     if arguments.config is None and not os.path.exists(PACKAGED_CONFIG):
         raise ConfigError(
             f"there is no {PACKAGED_CONFIG}, or this user can't read it: name the configuration with --config FILE or "
@@ -131,14 +137,19 @@ def config_file(arguments: argparse.Namespace) -> Path:
 
 
 def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
-    """Send a request to the operator socket of the running gateway and return its answer, a JSON document. Raises
-    RuntimeError if the gateway refuses the request or does not run."""
+    """Send a request to the running gateway's operator socket, and return the decoded JSON response.
+
+    Raises RuntimeError if the gateway refuses the request or is not running.
+    """
     with _answer(arguments, method, path, body) as answer:
         return json.loads(answer.read() or b"null")
 
 
 def download(arguments: argparse.Namespace, path: str) -> Iterator[bytes]:
-    """The same for an answer of any size, in pieces. One that breaks off may just end: check its size."""
+    """GET `path` from the gateway's operator socket, and yield the body in pieces.
+
+    An interrupted response may end without an error, so the caller must check its size.
+    """
     with _answer(arguments, "GET", path, {}) as answer:
         while piece := answer.read(PIECE_BYTES):
             yield piece
@@ -158,11 +169,15 @@ def _answer(
 def exchange(
     directory: Path, method: str, path: str, body: bytes | Iterable[bytes] | None
 ) -> Iterator[http.client.HTTPResponse]:
-    """The answer, of any status, of the gateway with this data directory. `body` is JSON, or image data in pieces."""
+    """Send a request to the operator socket in the data directory `directory`, and yield the response, whatever its
+    status.
+
+    `body` is encoded JSON, or image data in pieces. Raises RuntimeError if the gateway does not respond.
+    """
     connection = _Connection(directory)
     try:
         headers = {"Content-Type": "application/json"} if isinstance(body, bytes) else {}
-        with suppress(BrokenPipeError):  # the gateway has refused the data before their end
+        with suppress(BrokenPipeError):  # the gateway refused the request before it had the whole body
             connection.request(method, quote(path, safe="/?=&"), body, headers)
         yield connection.getresponse()
     except (OSError, http.client.HTTPException, ValueError) as error:
@@ -190,7 +205,9 @@ class _Connection(http.client.HTTPConnection):
 
 
 def show(arguments: argparse.Namespace, document: Any, *shown: Table | str) -> int:
-    """Print `document` with `--json`, else `shown`, which is the same for people. Returns the exit status 0."""
+    """Print a command's result: `document` with `--json`, otherwise the human-readable tables and lines in `shown`.
+    Return the exit status 0.
+    """
     if arguments.json:
         print(json.dumps(document, indent=2, default=_printable))
         return 0

@@ -1,4 +1,4 @@
-"""`zonegw data`: image data in the stores of this zone."""
+"""`zonegw data`: checks, repairs and removes the image data in this zone's stores."""
 
 import argparse
 from typing import Any

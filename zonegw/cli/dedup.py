@@ -1,4 +1,6 @@
-"""`zonegw data convert` and `zonegw data extract`: the ways into deduplication, and out of it."""
+"""`zonegw data convert`, which deduplicates a store's images or undoes that, and `zonegw data extract`, which writes a
+deduplicated image to a file.
+"""
 
 import argparse
 import asyncio
@@ -147,7 +149,9 @@ async def _from_store(arguments: argparse.Namespace) -> int:
 
 
 async def _best(copies: list[Manifest]) -> Manifest:
-    """A repair may have left a damaged copy of the image beside a whole one."""
+    """Read the copies of an image, and return the copy with the fewest lost bytes. A repair may have left a corrupt
+    copy beside an intact one.
+    """
     lost = {}
     for manifest in copies:
         gaps: list[Gap] = []
@@ -160,7 +164,10 @@ async def _best(copies: list[Manifest]) -> Manifest:
 
 
 async def _write(manifest: Manifest, output: Path) -> list[Gap]:
-    """Returns the gaps, with neighbours of one object joined."""
+    """Write a deduplicated image to the file `output`, with zeros for lost data, and return these gaps.
+
+    Adjacent gaps that the same stored object caused are merged.
+    """
     gaps: list[Gap] = []
     with tempfile.TemporaryDirectory(dir=output.parent, prefix="extract-") as directory, _bar() as bar:
         task = bar.add_task("", total=manifest.size)

@@ -1,4 +1,4 @@
-"""`zonegw queue export`: writes what only this gateway has into a directory."""
+"""`zonegw queue export`: saves the writes and image data that exist only in this zone to a directory."""
 
 import argparse
 import hashlib
@@ -55,7 +55,10 @@ def _export(arguments: argparse.Namespace) -> int:
 
 
 def documents(arguments: argparse.Namespace, *, everything: bool) -> Iterator[dict[str, Any]]:
-    """The images that only this zone has, or with `everything` all that have data here."""
+    """Yield the export record of each image that has pending or parked writes, or whose data are only in this zone.
+
+    With `everything`, all other images with data in this zone are included too.
+    """
     first = f"/salvage?all={str(everything).lower()}"
     path: str | None = first
     while path is not None:
@@ -65,7 +68,10 @@ def documents(arguments: argparse.Namespace, *, everything: bool) -> Iterator[di
 
 
 def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file: Path) -> str | None:
-    """Save the first copy that is intact; returns the file's name, or None without copies. Raises RuntimeError."""
+    """Save the first intact copy of an image's data as `file`, and return the file's name.
+
+    Returns None if there are no copies. Raises RuntimeError if none can be saved.
+    """
     problem: RuntimeError | None = None
     for copy in copies:
         try:
@@ -81,7 +87,7 @@ def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file
 
 
 def _has(file: Path, sha512: str | None) -> bool:
-    """Whether an earlier run has saved these data."""
+    """Return whether `file` exists with this sha512, which means that an earlier run has saved it."""
     if not file.exists():
         return False
     with file.open("rb") as saved:
@@ -89,7 +95,9 @@ def _has(file: Path, sha512: str | None) -> bool:
 
 
 def verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
-    """The pieces. Raises RuntimeError after the last if they are not the data of the copy."""
+    """Yield `pieces` unchanged, and then raise RuntimeError if their size or sha512 differs from that of the location
+    `copy`.
+    """
     digest = hashlib.sha512()
     size = 0
     for piece in pieces:
@@ -101,7 +109,9 @@ def verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
 
 
 def _write(file: Path, pieces: Iterable[bytes]) -> None:
-    """Write a file that only this user can read. It gets its name when it is complete and on the disk."""
+    """Write a file that only this user can read. It is synced under a temporary name and then renamed, so it is never
+    incomplete.
+    """
     unfinished = file.with_name(f"{file.name}.part")
     try:
         with open(unfinished, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:

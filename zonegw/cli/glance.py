@@ -1,4 +1,4 @@
-"""`zonegw glance`: take over from a Glance, and go back."""
+"""`zonegw glance`: migrates images from Glance to the gateway, or back."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     Work = Callable[[argparse.Namespace, Gateway, Report], None]
 
-# Between two lines of progress: on a terminal, and in a log.
+# Intervals between progress updates: on a terminal, and in a log.
 _PROGRESS_S = 0.2
 _LOGGED_PROGRESS_S = 10.0
 _EXAMPLES = """\
@@ -143,13 +143,15 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
 
 
 def _printable(text: str) -> str:
-    """Tenants choose the names of properties."""
+    """Escape unprintable characters for the terminal. Reports contain property names, which tenants choose."""
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
 
 
 @contextmanager
 def _progress() -> Iterator[Callable[[str], None]]:
-    """Glance does not tell how many images it has, so there is no bar."""
+    """Yield a function that shows a progress summary at a limited rate. There is no progress bar, because Glance
+    doesn't report how many images it has.
+    """
     console = progress_console()
     last = time.monotonic()
     status = console.status("")
@@ -160,7 +162,7 @@ def _progress() -> Iterator[Callable[[str], None]]:
             last = time.monotonic()
             if console.is_terminal:
                 status.update(plain(summary))
-                status.start()  # not earlier: it would overwrite the question for a password
+                status.start()  # not earlier: it would overwrite the password prompt
             else:
                 print(f"so far {summary}", file=sys.stderr)
 
@@ -225,7 +227,9 @@ def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
 
 
 def _give_up(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
-    """Note all that `finish --force` passes over, as far as Glance and the stores answer."""
+    """Run the checks for `finish --force`, as far as Glance and the data stores respond, and turn their problems into
+    notes.
+    """
     from zonegw.takeover.ending import look_alone, prove_complete
 
     is_asked = False

@@ -1,4 +1,6 @@
-"""`zonegw group`, `peer`, `leader`, `join`, `rejoin` and `recover`: several gateways in one zone."""
+"""The commands that manage a zone's group of gateways: `zonegw group`, `peer`, `leader`, `join`, `rejoin` and
+`recover`.
+"""
 
 import argparse
 import sys

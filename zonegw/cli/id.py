@@ -1,4 +1,4 @@
-"""`zonegw id`: the image numbers of the gateway."""
+"""`zonegw id`: shows the ID blocks from which the gateway numbers its images."""
 
 import argparse
 from typing import Any

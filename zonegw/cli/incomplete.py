@@ -1,4 +1,4 @@
-"""`zonegw data incomplete`: finds backups that are active, but that no server can come back from."""
+"""`zonegw data incomplete`: finds backups and other images that are active, but empty or truncated."""
 
 import argparse
 from typing import Any

@@ -29,7 +29,9 @@ IMAGES_PORT = 9292
 INTERZONE_PORT = 9293
 _TOKENS = "tokens.json"
 _PASSWORD = "keystone-password"
-_RECORD = ".initialised"  # a hash of the token and the options, since the token ends after an hour
+# This file has a hash of the token and the options. It identifies a repeated command even after the token has expired,
+# which takes an hour.
+_RECORD = ".initialised"
 _OPTIONS = (
     "address",
     "listen",
@@ -206,7 +208,7 @@ def _init(arguments: argparse.Namespace) -> int:
     if arguments.keystone:
         files[_PASSWORD] = _password(arguments.keystone_user).encode()
     title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
-    # The configuration comes last: without it, the command can be repeated.
+    # The configuration is written last, so that an interrupted command can be repeated.
     _write(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
     if report := carried.report():
         print(report, file=sys.stderr)
@@ -260,7 +262,11 @@ def _exists(file: Path, detail: str) -> ConfigError:
 
 
 def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
-    """What a gateway has kept of its invitation, if a release that left no record set it up in the token's cluster."""
+    """Reconstruct the registry's invitation, without certificate and key, from an existing gateway's files.
+
+    Returns None unless the gateway belongs to the token's cluster, and was set up by an earlier release that wrote no
+    `.initialised` file.
+    """
     from zonegw.sync.invitation import GatewayInvitation, is_of_cluster
 
     ca = file.parent / _TLS["ca"]
@@ -271,7 +277,11 @@ def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
 
 
 def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitation) -> None:
-    """Raise ConfigError unless the file says what the command would write. The voters may have changed since."""
+    """Raise ConfigError unless the existing configuration has the same cluster and `values` that `zonegw init` would
+    write.
+
+    `registry.endpoints` is not compared, because the registry's voters may have changed since.
+    """
     found = read_toml(file)
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
@@ -297,7 +307,9 @@ def _unchanged(arguments: argparse.Namespace, file: Path) -> int:
 def _values(
     arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path, carried: Carried
 ) -> dict[str, Any]:
-    """The decoded configuration."""
+    """Build the settings for the new zonegw.toml from the command line, the registry's invitation and the settings
+    carried over from Glance.
+    """
     address = local = arguments.address or _own_address(invitation.endpoints)
     if bind_error((address, 0)) is not None:
         local = "::" if ":" in address else "0.0.0.0"
@@ -342,13 +354,17 @@ def _values(
 
 
 def _data_dir(directory: Path) -> Path:
-    """PREFIX/var/lib/zonegw for a configuration in PREFIX/etc/zonegw."""
+    """Return the default data directory: PREFIX/var/lib/zonegw for a configuration in PREFIX/etc/zonegw, and otherwise
+    the relative path `data`.
+    """
     is_packaged = directory.parts[-2:] == PACKAGED_CONFIG.parent.parts[-2:]
     return directory.parents[1] / "var/lib/zonegw" if is_packaged else Path("data")
 
 
 def _own_address(endpoints: list[str]) -> str:
-    """The address from which this machine reaches the registry. Nothing is sent. Raises ConfigError."""
+    """Return the local IP address from which this machine reaches the registry, without sending it a packet. Raises
+    ConfigError.
+    """
     for url in map(urlsplit, endpoints):
         try:
             family, kind, _, _, peer = socket.getaddrinfo(url.hostname, url.port, type=socket.SOCK_DGRAM)[0]
@@ -369,7 +385,9 @@ def _password(user: str) -> str:
 
 
 def _write(directory: Path, files: dict[str, bytes]) -> None:
-    """Write each file whole or not at all, readable by the owner of `directory` only."""
+    """Write each file into `directory` atomically, with mode 0600. If run as root, give the files to the directory's
+    owner.
+    """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     owner = directory.stat()
 

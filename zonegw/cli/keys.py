@@ -24,7 +24,9 @@ def add(verbs: Commands) -> None:
 
 
 def sections() -> list[Section]:
-    """All tables of the file, with one `[[stores]]` for each type of data store."""
+    """Return the documentation of all tables of zonegw.toml, with one `[[stores]]` section for each type of data
+    store.
+    """
     found = sections_of(Config) + sections_of(ProjectQuotas, "quotas.projects.PROJECT", "Quotas of one project.")
     for name, kind in TYPES.items():
         found += sections_of(kind, "[stores]", f"With `type = {literal(name)}`. {kind.__doc__}")

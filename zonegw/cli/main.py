@@ -1,4 +1,4 @@
-"""The `zonegw` command: `serve`, `status`, `version`, and the nouns of the other modules.
+"""The entry point of `zonegw`. It defines `serve`, `status` and `version`, and adds the other modules' commands.
 
 The server and the registry's client take longer to import than most commands take to run. So this package imports them
 in the functions that need them.
@@ -78,7 +78,7 @@ _HELP = grouped_help(
 
 
 def parser() -> argparse.ArgumentParser:
-    """All commands with their options."""
+    """Build the argument parser with all `zonegw` commands."""
     top = argparse.ArgumentParser(
         prog="zonegw",
         description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
@@ -151,7 +151,10 @@ def _own_url(chosen: config.Config) -> str:
 
 
 def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
-    """Trusts the gateway's own certificate, which need not name the address that it listens on."""
+    """Return a TLS client context that trusts the Images API's own certificate, or None if the API has no TLS.
+
+    The host name is not checked, because the certificate need not name the listen address.
+    """
     if chosen.tls_cert is None:
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -285,7 +288,7 @@ def _empty_start(row: zone_end.BeganEmpty | None) -> dict[str, str]:
 
 
 def _with(value: str, label: str, seconds: float | None) -> str:
-    """The value with a duration, if that is known."""
+    """Format `value` as "VALUE (LABEL DURATION)", or return it unchanged if `seconds` is None."""
     return value if seconds is None else f"{value} ({label} {_seconds(seconds)})"
 
 

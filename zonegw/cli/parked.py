@@ -1,4 +1,4 @@
-"""`zonegw parked`: writes that the registry refused."""
+"""`zonegw parked`: lists, retries and discards the writes that the registry refused."""
 
 import argparse
 import json
@@ -68,7 +68,9 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
-    """Parked writes of a store, which a running gateway may have open too."""
+    """Read up to `limit` parked writes after the position `after` directly from the LMDB environment in `directory`.
+    The gateway may be running.
+    """
     refuse_empty(directory)
     try:
         environment = lmdb.open(
@@ -121,7 +123,7 @@ def _retry(arguments: argparse.Namespace) -> int:
 
 
 def _started(job: dict[str, Any]) -> str:
-    """What `retry --all` does, and what it leaves parked."""
+    """Describe which writes `retry --all` has begun to retry, and which stay parked."""
     parked = dict(job["parked"])
     count = parked.pop(job["code"], 0)
     text = f"nothing is parked for {job['code']}"

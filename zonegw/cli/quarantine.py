@@ -1,4 +1,4 @@
-"""`zonegw quarantine`: records that the gateway could not process and has set aside."""
+"""`zonegw quarantine`: lists and retries the records that the gateway could not process."""
 
 import argparse
 from typing import Any
@@ -34,7 +34,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _name(row: dict[str, Any]) -> str:
-    """The image's UUID, or the key in its table."""
+    """Return a quarantined record's key for display: as a UUID if it has 16 bytes, otherwise as text."""
     key = bytes.fromhex(row["key"])
     return str(UUID(bytes=key)) if len(key) == 16 else key.decode(errors="backslashreplace")
 

@@ -1,4 +1,4 @@
-"""`zonegw queue`: the write-ahead queue."""
+"""`zonegw queue`: inspects and exports the pending writes in the write-ahead queue."""
 
 import argparse
 import json
@@ -37,7 +37,7 @@ def _whole(least: int) -> Callable[[str], int]:
 
 
 def add_page(verb: argparse.ArgumentParser) -> None:
-    """Add the options that choose a page of a list of writes."""
+    """Add the pagination options `--after` and `--limit` to a command that lists writes."""
     verb.add_argument("--after", type=_whole(0), default=0, metavar="POSITION", help="only writes after this position")
     verb.add_argument(
         "--limit", type=_whole(1), default=ROWS_DEFAULT, help=f"at most this many; default: {ROWS_DEFAULT}"

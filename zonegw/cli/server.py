@@ -1,4 +1,4 @@
-"""`zonegw server`: back up a zone's servers, and bring them back in another zone."""
+"""`zonegw server`: backs up a zone's Nova servers, and restores them in another zone."""
 
 from __future__ import annotations
 
@@ -100,7 +100,10 @@ def add(commands: Commands) -> None:
 
 
 def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
-    """These commands need no zonegw.toml, and run on any machine that reaches the zone's APIs."""
+    """Add a `zonegw server` subcommand with the shared options, and return its `add_argument` method.
+
+    There is no `--config`: these commands need no zonegw.toml, and run on any machine that reaches the zone's APIs.
+    """
     parser: argparse.ArgumentParser = verbs.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
     parser.set_defaults(run=run)
     login = parser.add_argument_group("login").add_argument
@@ -304,7 +307,11 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
 
 
 def _prepared(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan) -> tuple[Plan, list[Creation]]:
-    """Create the networks if that is wanted. The servers then follow a new plan, of what really exists."""
+    """Create the missing networks and groups that the restore plan calls for, and return the plan to follow and the
+    creations.
+
+    After creating them, a new plan is made from what really exists. A dry run only predicts the creations.
+    """
     from zonegw.servers.plan import Plan
     from zonegw.servers.preparing import foreseen, prepare
 
@@ -330,7 +337,9 @@ def _advice(wanted: Wanted, outcomes: Sequence[Outcome]) -> Iterator[str]:
 def _work(
     what: str, jobs: Sequence[Job], parallel: int, per_host: int, record: Callable[[Outcome], None] = lambda _: None
 ) -> list[Outcome]:
-    """Run the jobs with a bar on a terminal, and with a line for each server in a log."""
+    """Run the per-server jobs in parallel, and return their outcomes. Progress is shown as a bar on a terminal, and
+    otherwise as one line per server.
+    """
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
     console = progress_console()
@@ -358,7 +367,9 @@ def _report(
     remarks: Sequence[str] = (),
     creations: Sequence[Creation] = (),
 ) -> int:
-    """Print the `rows` as a table, and the reasons and notes of all outcomes. Returns the exit status."""
+    """Print the result of a backup or restore, and return the exit status. `rows` appear in a table, followed by the
+    reasons and notes of all `outcomes`.
+    """
     counts = Counter(one.result for one in outcomes)
     is_dry = getattr(arguments, "dry_run", False)
     if cloud.joined:

@@ -1,6 +1,6 @@
 """The part of `zonegw config check` that finds image data which a change of [[stores]] would make unavailable.
 
-It only reads, and the gateway may be running. A store whose address is unchanged is never looked at: a gateway must
+It only reads, and the gateway may be running. A store whose address is unchanged is never accessed: a gateway must
 be able to start while a store is down, and to recover a lost disk.
 """
 
@@ -27,14 +27,17 @@ from zonegw.stores.filesystem import flat_directories, path_in
 from zonegw.stores.interface import Listing, is_key, is_own
 from zonegw.stores.opening import opened
 
-# Objects that are looked for in a store without files. Each takes one or two requests.
+# How many objects are sampled in Ceph, Swift or S3. Each takes one or two requests.
 _SAMPLE_MAX = 50
 
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """A store whose address may have changed. `old` is None if it is not known, `new` if the store is dropped.
-    `data` are the keys that images have there, and `identity` is the ID of its directory."""
+    """A data store whose address the new configuration may change.
+
+    `old` is None if the previous address is unknown, and `new` is None if the store is removed. `data` lists the keys
+    that images have there. `identity` is the recorded ID of the store's directory.
+    """
 
     name: str
     old: Address | None
@@ -45,7 +48,9 @@ class _Change:
 
 @dataclass(frozen=True, slots=True)
 class _Found:
-    """What is at a new address. `is_used`: it has image data, even if they are not the wanted ones."""
+    """The result of searching for a store's image data at its new address. `is_used` means that the address holds image
+    data, even if not the expected ones.
+    """
 
     present: int = 0
     missing: list[str] = field(default_factory=list)
@@ -54,7 +59,9 @@ class _Found:
 
 
 def problems(config: Config, file: Path) -> list[str]:
-    """A sentence for each store that would lose data; doubtful cases are warnings."""
+    """Return an error message for each data store whose data would become unavailable with this configuration.
+    Uncertain cases are only warned of.
+    """
     for name in config.abandoned_stores:
         mistakes.warn(f"abandoned_stores: store {name} is not checked; remove its name once the gateway has started")
     try:
@@ -63,7 +70,7 @@ def problems(config: Config, file: Path) -> list[str]:
         mistakes.warn(f"data_dir: the stores are not checked, because the database can't be read: {error}")
         return []
     found = {change.name: _search(config, change) for change in changes}
-    # Uploads may have gone to the wrong store meanwhile. They must not keep the operator from the right one.
+    # Uploads may have gone to a wrongly configured store. They must not prevent a return to the right one.
     is_undo = history.before == addresses.configured(config) and any(there.is_used for there in found.values())
     refusals = []
     for change in changes:
@@ -84,7 +91,11 @@ def problems(config: Config, file: Path) -> list[str]:
 
 
 def _directory_problem(change: _Change, there: _Found) -> str | None:
-    """A wrong directory never gets uploads (`mounts`), so these problems can't come from undoing a mistake."""
+    """Describe why a filesystem store's new directory is wrong (files were left behind, or its ID differs), or return
+    None.
+
+    A wrong directory never gets uploads (see `mounts`), so reverting a mistaken change can't cause these problems.
+    """
     old = change.old
     new = change.new
     if new is None or new[0] != DIRECTORY:
@@ -119,12 +130,17 @@ def _data_problem(config: Config, change: _Change, there: _Found) -> str | None:
 
 
 def _is_known_directory(change: _Change) -> bool:
-    """Whether the store stays in files, for which `_directory_problem` decides."""
+    """Return whether the store is and stays a directory with a recorded ID. `_directory_problem` decides about such
+    stores.
+    """
     return bool(change.identity and change.new and change.new[0] == (change.old or change.new)[0] == DIRECTORY)
 
 
 def _awaits_new_disk(change: _Change) -> bool:
-    """Whether a release that records no addresses has already started with this directory, which has no ID yet."""
+    """Return whether the store's directory looks like a replacement disk that is already in use.
+
+    That is so if it has no ID yet, and an earlier release, which recorded no store addresses, has started with it.
+    """
     if change.old or change.new is None:
         return False
     directory = Path(change.new[1])
@@ -139,14 +155,18 @@ def _images(count: int) -> str:
 
 
 def _installed(file: Path) -> Config | None:
-    """The configuration that `file` is to replace: NAME.toml for NAME.toml.SUFFIX."""
+    """Load the installed configuration that `file` will replace, which is NAME.toml for a file NAME.toml.SUFFIX. Return
+    None if there is no valid one.
+    """
     with suppress(ConfigError), mistakes.collected():
         return load(file.with_suffix("")) if file.stem.endswith(".toml") else None
     return None
 
 
 def _read(config: Config, installed: Config | None) -> tuple[History, list[_Change]]:
-    """Raises one of UNREADABLE."""
+    """Read the history of store addresses from the gateway's database, and return it with the stores that `config` may
+    change. Raises one of `UNREADABLE`.
+    """
     candidates = (config.data_dir, (installed or config).data_dir)
     data_dir = next((path for path in candidates if (path / "store" / "data.mdb").exists()), None)
     if data_dir is None:
@@ -167,7 +187,10 @@ def _read(config: Config, installed: Config | None) -> tuple[History, list[_Chan
 
 
 def _keys_by_store(rows: Txn, config: Config) -> dict[str, set[str]]:
-    """Without data that are known to be lost, and without Glance's data in a store that is left to another zone."""
+    """Return the keys of this zone's image data, by data store.
+
+    It omits data that are known to be lost, and Glance's data in a store that `config` assigns to another zone.
+    """
     left_to_others = {entry.name for entry in config.stores} - addresses.entries(config).keys()
     found = defaultdict(set)
     for image in _held_images(rows, config.zone):
@@ -180,7 +203,7 @@ def _keys_by_store(rows: Txn, config: Config) -> dict[str, set[str]]:
 
 
 def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
-    """The images that may have data in this zone, with deleted ones whose data are retained."""
+    """Yield the images that may have data in this zone, including deleted images whose data are retained."""
     catalogue = Catalogue()
     mention = pack("zone") + pack(zone)
     for table in ("catalogue", "overlay"):
@@ -199,7 +222,7 @@ def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
 def _search(config: Config, change: _Change) -> _Found:
     if change.new is None or not change.data:
         return _Found()
-    if change.new[0] == DIRECTORY:  # a `FilesystemStore` would remove the running uploads
+    if change.new[0] == DIRECTORY:  # opening a `FilesystemStore` would remove the running uploads
         missing = [key for key in change.data if not _has_file(change.new, key)]
         return _Found(len(change.data) - len(missing), missing, len(missing) < len(change.data))
     try:

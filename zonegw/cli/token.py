@@ -1,4 +1,4 @@
-"""`zonegw token`: static tokens of the Images API."""
+"""`zonegw token`: creates, lists and revokes static tokens for the Images API."""
 
 import argparse
 import time

@@ -1,4 +1,4 @@
-"""`zonegw data verify`: finds image data that have changed on their disk."""
+"""`zonegw data verify`: finds corrupt or missing image data by comparing them with their sha512."""
 
 import argparse
 from collections import deque
@@ -36,7 +36,7 @@ def _verify(arguments: argparse.Namespace) -> int:
                 place = {"image": document["uuid"], "store": copy["store"], "key": copy["key"]}
                 damaged.append({**place, "why": str(error)})
     if damaged:
-        with suppress(RuntimeError):  # a group without a leader: the result matters more
+        with suppress(RuntimeError):  # A group without a leader refuses this, but the result must still be printed.
             ask(arguments, "POST", "/data/scrub")
     problems = (f"image {copy['image']}: {copy['why']}" for copy in damaged)
     summary = f"copies intact: {intact}, corrupt or missing: {len(damaged)}"

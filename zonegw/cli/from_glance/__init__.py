@@ -1,1 +1,1 @@
-"""The configuration of a gateway from that of a Glance, for `zonegw init --from-glance`."""
+"""Translation of Glance's configuration into a gateway's, for `zonegw init --from-glance`."""

@@ -1,4 +1,6 @@
-"""Who may do what in a Glance: Keystone, policy, property protections, and restrictions that a gateway lacks."""
+"""Translation of Glance's access control: Keystone, policy and property protections. Restrictions that a gateway lacks
+are reported.
+"""
 
 import json
 import os
@@ -19,8 +21,8 @@ from zonegw.config.keystone import CACHE_MAX_S
 
 _FALSE = "false|no|off|0"
 _TRUE = "true|yes|on|1"
-# Options that a gateway lacks, of today's Glance and of earlier ones: the values with which Glance behaves like a
-# gateway, and the difference with any other value.
+# Options of current and earlier Glance releases that a gateway lacks. Each has a pattern for the values with which
+# Glance behaves like a gateway, and the problem to report for any other value.
 _FIXED = {
     "DEFAULT.allow_anonymous_access": (_FALSE, "a gateway refuses clients without a token: give them one"),
     "DEFAULT.admin_role": ("admin|__not_a_role.*", "add this role to the rule policy.context_is_admin"),
@@ -44,12 +46,17 @@ _FIXED = {
 
 
 def v3(url: str) -> str:
-    """Glance discovers the version of Keystone's API."""
+    """Return a Keystone URL that ends in /v3. Glance discovers the API version, so its URL may have another version or
+    none.
+    """
     return re.sub(r"(/v3|/v2\.0)?/*$", "", url, count=1) + "/v3"
 
 
 def domains(value_of: Callable[[str], str | None], section: Section, carried: Carried) -> dict[str, str | None]:
-    """The settings `user_domain` and `project_domain` of an account."""
+    """Return the settings `user_domain` and `project_domain` for a Keystone account whose options `value_of` looks up.
+
+    A domain other than the default that is given only by ID is reported as left out.
+    """
     found = {}
     for key in ("user_domain", "project_domain"):
         found[key] = value_of(f"{key}_name")
@@ -59,7 +66,9 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
 
 
 def fixed(options: Options, carried: Carried) -> None:
-    """The options in which a gateway has no choice."""
+    """Check the Glance options whose behaviour is fixed in a gateway, and report a problem for each value that differs
+    from it.
+    """
     for key, (same, difference) in _FIXED.items():
         section = options.section(key.partition(".")[0])
         name = key.partition(".")[2]
@@ -72,7 +81,9 @@ def fixed(options: Options, carried: Carried) -> None:
 
 
 def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
-    """Without the account, only what Glance asks of tokens."""
+    """Translate Glance's [keystone_authtoken] into [auth.keystone]. Without `with_account`, skip the service account,
+    and translate only the options for validating tokens.
+    """
     middleware = options.section("keystone_authtoken")
     if with_account and not _account(middleware, carried):
         return
@@ -91,7 +102,9 @@ def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
 
 
 def _account(middleware: Section, carried: Carried) -> bool:
-    """Returns whether Glance has one."""
+    """Translate Glance's service account in Keystone, and return whether Glance has one. Raises ConfigError if it is
+    incomplete.
+    """
     account = middleware.options.section(middleware.text("auth_section") or "keystone_authtoken")
     if (url := account.text("auth_url")) is None:
         carried.to_do.append("Glance has no auth_url in [keystone_authtoken], so only static tokens are accepted")
@@ -126,7 +139,10 @@ def _account(middleware: Section, carried: Carried) -> bool:
 
 
 def policy(options: Options, carried: Carried) -> None:
-    """The files are copied: a cut-over freezes Glance by changing its own."""
+    """Carry over Glance's policy files and property protections.
+
+    The policy files are copied instead of shared, because the cut-over makes Glance read-only by changing its policy.
+    """
     section = options.section("oslo_policy")
     named = section.text("policy_file")
     file = _policy_path(section, "policy_file", named or "policy.yaml", carried)
@@ -159,7 +175,11 @@ def policy(options: Options, carried: Carried) -> None:
 
 
 def _policy_path(section: Section, option: str, name: str, carried: Carried) -> Path | None:
-    """Glance does without a missing one. It is surely missing only if it would be beside the configuration."""
+    """Find Glance's policy file or directory `name`, or return None if it is missing, which Glance tolerates.
+
+    A missing file is reported as a problem, because Glance may see it under another path. Only a file that would be
+    directly beside the configuration is certain not to exist.
+    """
     files = section.options.files
     if found := files.find(name):
         return found
@@ -192,7 +212,9 @@ def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -
 
 
 def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
-    """The roles for which a rule holds; None if it depends on more."""
+    """Convert a policy rule into the list of roles that satisfy it. Return None if it is more complex than alternatives
+    of roles.
+    """
     roles: list[str] = []
     for term in map(str.strip, str(rule).split(" or ")):
         name = term.partition(":")[2]
@@ -208,8 +230,11 @@ def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
 
 
 def schema(options: Options, carried: Carried) -> None:
-    """Glance refuses images that don't fit schema-image.json. A gateway has the usual content of that file built in."""
-    from zonegw.api.schema import USUAL_PROPERTIES  # it brings the server, which would slow every command down
+    """Report where Glance's schema-image.json differs from a gateway's built-in schema.
+
+    Glance refuses images that don't match that file, whereas a gateway knows only its standard content.
+    """
+    from zonegw.api.schema import USUAL_PROPERTIES  # it imports the server, which would slow every command
 
     if (file := options.files.find("schema-image.json")) is None:
         return

@@ -1,4 +1,4 @@
-"""What is carried over from Glance, and what is not."""
+"""The result of translating Glance's configuration: the settings that are carried over, and a report on the rest."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,8 +12,11 @@ MISSING = "the file is neither at its path nor beside Glance's configuration"
 
 @dataclass
 class Carried:
-    """`values` are a part of zonegw.toml, and `files` lie beside it. `left_out` has a reason for each option.
-    `problems` are the differences in who may do what. `read` are Glance's files with options."""
+    """The settings and files that are carried over from Glance's configuration, with notes for the operator.
+
+    `values` go into zonegw.toml, and `files` are written beside it. `left_out` maps each dropped option to the reason.
+    `problems` describes differences in access control. `read` lists Glance's configuration files.
+    """
 
     values: dict[str, Any] = field(default_factory=dict)
     files: dict[str, bytes] = field(default_factory=dict)
@@ -23,7 +26,7 @@ class Carried:
     read: list[Path] = field(default_factory=list)
 
     def set(self, table: str, **values: Any) -> None:
-        """Set the keys whose value is not None."""
+        """Set keys in a table of zonegw.toml, such as "auth.keystone". Values that are None are skipped."""
         if found := given(**values):
             target = self.values
             for name in table.split("."):
@@ -31,14 +34,20 @@ class Carried:
             target |= found
 
     def file(self, name: str, text: str | None) -> str | None:
-        """Add a file if there is a text for it; returns its name."""
+        """Add a file to be written beside zonegw.toml, and return its name. If `text` is None, add nothing and return
+        None.
+        """
         if text is None:
             return None
         self.files[name] = text.encode()
         return name
 
     def copy(self, name: str, section: Section, option: str) -> str | None:
-        """The same for a file that an option names. The gateway's user often can't read Glance's own."""
+        """Add a copy, called `name`, of the file that a Glance option names. Return `name`, or None if the option is
+        unset or the file is missing.
+
+        A copy is needed because the gateway's user often can't read Glance's files.
+        """
         if not (named := section.text(option)):
             return None
         if file := section.options.files.find(named):
@@ -51,7 +60,9 @@ class Carried:
         self.left_out[f"[{section.names[0]}] {option}"] = reason
 
     def problem(self, section: Section, option: str, reason: str) -> None:
-        """Leave out an option that changes who may do what."""
+        """Record that a Glance option is not carried over, and report that as a problem because it affects access
+        control.
+        """
         self.leave_out(section, option, reason)
         self.problems.append(f"[{section.names[0]}] {option}: {reason}")
 

@@ -1,4 +1,6 @@
-"""Finds Glance's files where Glance does, also if it runs in a container and sees them under other paths."""
+"""Locates Glance's configuration files as Glance does, even if it runs in a container and sees them under other
+paths.
+"""
 
 import configparser
 import os
@@ -17,7 +19,7 @@ _OF_OTHER_PROGRAMS = ("glance-cache", "glance-manage", "glance-scrubber", "glanc
 
 
 def text_of(file: Path) -> str:
-    """Raises ConfigError."""
+    """Read one of Glance's files as text. Raises ConfigError."""
     try:
         return typed_files.decoded(file.read_bytes(), file)
     except OSError as error:
@@ -25,7 +27,9 @@ def text_of(file: Path) -> str:
 
 
 def files_in(directory: Path, suffix: str = "") -> list[Path]:
-    """In the order in which oslo's libraries read them. Raises ConfigError."""
+    """Return a directory's non-hidden files that end in `suffix`, sorted as oslo's libraries read them. Raises
+    ConfigError.
+    """
     try:
         found = sorted(one for one in directory.iterdir() if one.name.endswith(suffix) and not one.is_dir())
     except OSError as error:
@@ -34,7 +38,9 @@ def files_in(directory: Path, suffix: str = "") -> list[Path]:
 
 
 def sections_in(file: Path, parser: configparser.RawConfigParser | None = None) -> dict[str, dict[str, str]]:
-    """One of the files that Glance reads with Python's own parser. Raises ConfigError."""
+    """Parse an INI file that Glance reads with Python's configparser into {section: {name: value}}. Raises
+    ConfigError.
+    """
     parser = configparser.ConfigParser() if parser is None else parser
     try:
         parser.read_string(text_of(file))
@@ -46,8 +52,12 @@ def sections_in(file: Path, parser: configparser.RawConfigParser | None = None) 
 
 
 class Files:
-    """`home` is the directory that Glance knows as /etc/glance. `read` are the files with options; later ones override
-    earlier ones. `guesses` says where this may differ from the running Glance. Raises ConfigError."""
+    """Locates Glance's configuration files, starting from the paths given with `--from-glance`.
+
+    `home` is the directory that Glance sees as /etc/glance. `read` lists the files with options; later files override
+    earlier ones. `guesses` describes the choices that may differ from the running Glance's. The constructor raises
+    ConfigError.
+    """
 
     def __init__(self, given: Sequence[Path]) -> None:
         first, *more = given = [path.absolute() for path in given]
@@ -56,7 +66,7 @@ class Files:
             self.home, first, more = self.home.parent, self.home.parent, given
         self.guesses: list[str] = []
         self._found: set[Path] = set()
-        # A container's files are a copy of its tree, or lie in one directory with Kolla's list of them.
+        # A container's files are either a copy of its directory tree, or in one directory with Kolla's config.json.
         is_tree = self.home != _USUAL and self.home.parts[-2:] == _USUAL.parts[-2:]
         self._root = self.home.parents[1] if is_tree else None
         self._is_kolla = os.path.exists(self.home / "config.json")
@@ -84,7 +94,9 @@ class Files:
         return found
 
     def find(self, name: str) -> Path | None:
-        """The file or directory that Glance means by a name."""
+        """Return the local path of a file or directory that Glance's configuration calls `name`, or None if it is not
+        found.
+        """
         path = Path(name)
         if path.is_absolute():
             exact = [path]
@@ -102,6 +114,8 @@ class Files:
         return found
 
     def unread(self) -> list[Path]:
-        """Files in `home` that Glance reads if it is started with --config-dir, and that no option has named."""
+        """Return the .conf files in `home` that were not used, but that Glance would read if it were started with
+        --config-dir.
+        """
         beside = files_in(self.home, ".conf") if os.path.exists(self.home / _MAIN) else []
         return [one for one in beside if one not in (*self.read, *self._found) and one.stem not in _OF_OTHER_PROGRAMS]

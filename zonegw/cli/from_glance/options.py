@@ -1,6 +1,6 @@
-"""Glance's configuration files, read as oslo.config does. It remembers which options were asked for.
+"""Parses Glance's configuration files as oslo.config does, and tracks which options the translation has used.
 
-No message has the value of an option, which may be a secret.
+No error message contains an option's value, which may be a secret.
 """
 
 import re
@@ -18,7 +18,7 @@ from zonegw.cli.from_glance.files import Files, text_of
 
 _NOTIFICATIONS = "oslo_messaging_notifications"
 _RABBIT = "oslo_messaging_rabbit"
-# Deprecated names that some release of Glance reads. First those that hold in any section.
+# Deprecated option names that some Glance release reads. `_RENAMED` applies in any section.
 _RENAMED = {
     "auth_plugin": "auth_type",
     "user_name": "username",
@@ -52,7 +52,7 @@ class Assignment:
 
     @property
     def option(self) -> tuple[str, str]:
-        """Section and name that the option has today."""
+        """The option's current (section, name), with deprecated names resolved."""
         moved = _MOVED_FROM_DEFAULT.get(self.name) if self.section == "DEFAULT" else None
         return moved or (self.section, _RENAMED.get(self.name, self.name))
 
@@ -87,12 +87,14 @@ def _normal(section: str) -> str:
 
 
 class Options:
-    """All options in the files and directories; of two assignments, the later one holds. Raises ConfigError."""
+    """All options in Glance's configuration files. If an option is assigned twice, the later assignment wins. The
+    constructor raises ConfigError.
+    """
 
     def __init__(self, given: Sequence[Path]) -> None:
         self.files = Files(given)
         self.assignments: list[Assignment] = []
-        for file in self.files.read:  # within a file, today's name overrides a deprecated one
+        for file in self.files.read:  # within a file, the current name overrides a deprecated one
             self.assignments += sorted(_Parser(file).found, key=lambda one: one.option == (one.section, one.name))
         if all(one.file.name == "glance-image-import.conf" for one in self.assignments):
             raise ConfigError(f"{given[0]} sets no option: name the glance-api.conf that Glance runs with")
@@ -101,13 +103,16 @@ class Options:
                 self.assignments += [one for one in _Parser(file).found if one.option == ("DEFAULT", name)]
 
     def override(self, section: str, values: Mapping[str, str], file: Path) -> None:
-        """Add options that Glance takes from elsewhere, without substitution."""
+        """Override options of `section` with values that Glance takes from another source, such as its paste file.
+        `$NAME` is not substituted in them.
+        """
         self.assignments += [Assignment(section, name, to.replace("$", "$$"), file, 0) for name, to in values.items()]
 
     def expanded(self, one: Assignment) -> str:
-        """The value after oslo.config's substitution of `$NAME`.
+        """Return an assignment's value after oslo.config's substitution of `$NAME`.
 
-        It gets the values as defaults. With the files themselves it would fetch what `config_source` names.
+        oslo.config is given the parsed values as defaults. If it read the files itself, it would fetch the remote
+        sources in `config_source`.
         """
         if "$" not in one.value:
             return one.value
@@ -116,23 +121,28 @@ class Options:
         latest = {other.option: other.value for other in self.assignments} | {(one.section, "asked"): one.value}
         for (section, name), value in latest.items():
             for group in (section, None) if section == "DEFAULT" else (section,):
-                with suppress(ValueError, cfg.DuplicateOptError):  # no name that an option of Glance can have
+                with suppress(ValueError, cfg.DuplicateOptError):  # not a valid name for a Glance option
                     conf.register_opt(cfg.StrOpt(name, default=value), group)
         for section, name in re.findall(r"\$\{?(?:(\w+)\.)?(\w+)", re.sub(r"[$\\]\$", "", one.value)):
-            self.section(section or one.section, "DEFAULT").assignments(name)  # its value is carried over
+            self.section(section or one.section, "DEFAULT").assignments(name)  # marks the referenced option as used
         try:
             return str(conf[one.section]["asked"])
         except (cfg.Error, RecursionError):
             raise one.error("refers to an option that has no value: write the value, or $$ for a dollar sign") from None
 
     def section(self, *names: str) -> "Section":
-        """An option that the first section lacks is taken from the next."""
+        """Return a view of the options in the sections `names`. An option that one section lacks is taken from the
+        next.
+        """
         return Section(self, [_normal(name) for name in names])
 
 
 @dataclass
 class Section:
-    """Each method raises ConfigError for a value that Glance would refuse."""
+    """Typed access to the options in a section of Glance's configuration. Reading an option marks it as used.
+
+    The typed getters raise ConfigError for an invalid value.
+    """
 
     options: Options
     names: list[str]
@@ -146,7 +156,9 @@ class Section:
         return []
 
     def parsed(self, name: str, kind: Callable[[str], Any], wanted: str) -> Any:
-        """None if the option is not set."""
+        """Return an option's value converted by `kind`, or None if it is unset. `wanted` describes valid values for the
+        ConfigError.
+        """
         if not (found := self.assignments(name)):
             return None
         text = self.options.expanded(found[-1])
@@ -158,7 +170,7 @@ class Section:
             raise found[-1].error(f"must be {wanted}") from None
 
     def text(self, name: str) -> str | None:
-        """None also for an empty value."""
+        """Return an option's value as a string, or None if it is unset or empty."""
         return self.parsed(name, str, "a string") or None
 
     def secret(self, name: str) -> str | None:
@@ -176,7 +188,10 @@ class Section:
         return found
 
     def items(self, name: str, kind: Callable[[str], Any] = str) -> list[Any] | None:
-        """Some of Glance's lists stand in brackets, with quotes around their items."""
+        """Return the items of a comma-separated option, converted by `kind`, or None if it is unset.
+
+        Brackets around the list and quotes around its items, which some of Glance's options have, are removed.
+        """
 
         def split(text: str) -> list[Any]:
             parts = (part.strip().strip("'\"") for part in re.sub(r"(?s)^\[(.*)\]$", r"\1", text).split(","))

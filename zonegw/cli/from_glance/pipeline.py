@@ -1,4 +1,6 @@
-"""Glance's paste file: the middleware that requests pass. It can authenticate, restrict and override options."""
+"""Analysis of Glance's paste file, whose middleware can authenticate clients, restrict requests and override
+options.
+"""
 
 import configparser
 import re
@@ -8,7 +10,7 @@ from zonegw.cli.from_glance.carried import MISSING, Carried
 from zonegw.cli.from_glance.files import sections_in
 from zonegw.cli.from_glance.options import Options
 
-# The parts of Glance's own file, whose work a gateway does too or doesn't need.
+# The components of Glance's standard paste file. A gateway does their work itself, or doesn't need it.
 _USUAL = re.compile(
     r"glance\.api(:(root_app|pipeline)_factory|\.(versions|v\d\.router):"
     r"|\.middleware\.(version_negotiation|cache|cache_manage|gzip|context):)"
@@ -18,7 +20,10 @@ _USUAL = re.compile(
 
 
 def pipeline(options: Options, carried: Carried) -> None:
-    """Call it before [keystone_authtoken] and [cors] are read."""
+    """Apply the options that Glance's paste pipeline sets, and report the middleware that a gateway lacks.
+
+    Call this before [keystone_authtoken] and [cors] are read, because it changes them.
+    """
     section = options.section("paste_deploy")
     flavor = section.text("flavor")
     named = section.text("config_file")
@@ -61,7 +66,9 @@ def pipeline(options: Options, carried: Carried) -> None:
 def _reached(
     name: str, parts: Mapping[str, Mapping[str, str]], flavor: str, above: tuple[str, ...] = ()
 ) -> Iterator[str]:
-    """A part of the file, and all to which it passes requests."""
+    """Yield the paste component `name`, and recursively the components to which it passes requests. `above` guards
+    against cycles.
+    """
     yield name
     for key, value in parts.get(name, {}).items() if name not in above else ():
         if key in ("pipeline", "next", "filter-with", flavor) or key.startswith("/"):

@@ -1,4 +1,4 @@
-"""The stores of a Glance as [[stores]], so that their data can stay where they are."""
+"""Translation of Glance's stores into [[stores]] entries, so that their data can stay where they are."""
 
 import os
 import re
@@ -18,7 +18,7 @@ Entry = dict[str, Any]
 
 
 class _Unusable(Exception):
-    """Why no store of a gateway can take the place of Glance's."""
+    """A Glance store has no equivalent in a gateway. The message gives the reason."""
 
 
 def stores(options: Options, carried: Carried) -> None:
@@ -56,7 +56,10 @@ def _kind(text: str) -> str:
 
 
 def _name(old: str, taken: list[str]) -> str:
-    """Nova looks for the old name as a part of the string `stores`, so the new one contains it where it can."""
+    """Return a valid and unused store name for the Glance store `old`.
+
+    It contains the old name where possible, because Nova searches an image's `stores` string for that name.
+    """
     name = re.sub(r"[^A-Za-z0-9_-]", "-", old)[:48]
     while name in (DEFAULT_STORE, STAGING, *taken) or not name[:1].isalnum():
         name = f"glance-{name}"
@@ -80,7 +83,11 @@ def _files(_name: str, section: Section, carried: Carried) -> Entry:
 
 
 def _rbd(name: str, section: Section, carried: Carried) -> Entry:
-    """Ceph's files are used in place, unless they are a container's: those vanish with it."""
+    """Translate a Glance RBD store into a [[stores]] entry.
+
+    Ceph's configuration and keyring are used in place, unless they belong to a container. Then they are copied, because
+    they would vanish with it.
+    """
     user = section.text("rbd_store_user") or "admin"
     named = section.text("rbd_store_ceph_conf")
     entry = {"type": "rbd", "pool": section.text("rbd_store_pool") or "images", "user": user, "ceph_conf": named}

@@ -1,4 +1,6 @@
-"""Translates Glance's options. Each one that is set ends up in the settings or in the list of those left out."""
+"""Translates Glance's options into a gateway's settings. Each option that is set is either carried over or reported as
+left out.
+"""
 
 import re
 from collections.abc import Callable, Sequence
@@ -15,7 +17,7 @@ from zonegw.config.limits import WIDE_ITEMS_MAX
 from zonegw.config.notifications import OSLO_OPTIONS
 
 _PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata", "no_op")
-# By the start of SECTION.NAME; the first match holds.
+# The reasons for leaving out unused options, by a pattern for the start of SECTION.NAME. The first match wins.
 _REASONS = {
     r"DEFAULT\.bind_": "Glance keeps its address until the cut-over; choose the gateway's with --listen",
     r".*\.(enable_proxy_headers_parsing|secure_proxy_ssl_header)": "list your balancers in images.trusted_proxies",
@@ -32,7 +34,10 @@ _REASONS = {
 
 
 def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
-    """Raises ConfigError."""
+    """Translate the Glance configuration in `files` into a gateway's settings and a report. Raises ConfigError.
+
+    Without `with_keystone`, Glance's service account in Keystone is not carried over.
+    """
     options = Options(files)
     carried = Carried()
     pipeline(options, carried)
@@ -103,7 +108,7 @@ def _limits(options: Options, carried: Carried) -> None:
 
 
 def _mebibytes(text: str) -> int:
-    """Rounded up."""
+    """Convert a Glance size such as "500GB" to whole MiB, rounding up. Raises ValueError."""
     if (found := re.fullmatch(r"(\d+)(?:([KMGT]?)B)?", text)) is None:
         raise ValueError
     return -(-(int(found[1]) << 10 * " KMGT".index(found[2] or " ")) >> 20)
@@ -121,7 +126,9 @@ def _quotas(options: Options, carried: Carried) -> None:
 
 
 def _among(section: Section, option: str, known: Sequence[str], note: Callable[..., None]) -> list[str] | None:
-    """The items of a list that a gateway knows."""
+    """Return the items of a list option that are in `known`, and report each other item through `note`. Return None if
+    the option is unset.
+    """
     if (items := section.items(option)) is None:
         return None
     for item in items:
@@ -140,7 +147,7 @@ def _imports(options: Options, carried: Carried) -> None:
     if not schemes and web.items("allowed_schemes"):  # an empty list would allow all
         methods = [method for method in (METHODS if methods is None else methods) if method != WEB_DOWNLOAD]
     carried.set("import", methods=methods)
-    # Glance checks only a port that the URL names, and ignores what is disallowed while anything is allowed.
+    # Glance checks a port only if the URL names it, and ignores a deny list if the matching allow list is set.
     hosts = web.items("allowed_hosts")
     carried.set(
         "import.web_download",
@@ -197,7 +204,7 @@ def _notifications(options: Options, carried: Carried) -> None:
     if not url.startswith(("rabbit://", "kombu://")):
         carried.leave_out(section, "transport_url", "notifications go to RabbitMQ only, which a URL must name")
         return
-    if "@" not in (query := url.partition("?")[2]):  # or it is a part of a password
+    if "@" not in (query := url.partition("?")[2]):  # otherwise the "?" is part of a password
         options.override("oslo_messaging_rabbit", dict(parse_qsl(query)), options.files.read[-1])
         url = url.partition("?")[0]
     if is_tls := rabbit.flag("ssl"):
@@ -219,7 +226,9 @@ def _notifications(options: Options, carried: Carried) -> None:
 
 
 def _with_ports(url: str) -> str:
-    """oslo.messaging takes the port 5672 also with TLS, and a gateway 5671."""
+    """Add the port 5672 to each host of a transport URL that has no port. With TLS, oslo.messaging still defaults to
+    5672, but a gateway to 5671.
+    """
     scheme, _, rest = url.partition("://")
     hosts, slash, vhost = rest.partition("/")
     entries = [one if re.search(r":\d+$", one) else f"{one}:5672" for one in hosts.split(",") if one]

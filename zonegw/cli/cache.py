@@ -60,11 +60,10 @@ def _seed(arguments: argparse.Namespace) -> int:
         document = json.load(answer)
     if "error" in document:
         raise RuntimeError(document["error"])
-    outcome = (
-        "it has a copy in this zone already"
-        if not document["taken"]
-        else "the file matches its hash, and is pinned in this zone"
-    )
+    if document["taken"]:
+        outcome = "the file matches its hash, and is pinned in this zone"
+    else:
+        outcome = "it has a copy in this zone already"
     return show(arguments, document, f"image {document['image']}: {outcome}")
 
 

@@ -49,7 +49,8 @@ def _check(arguments: argparse.Namespace) -> int:
         chosen = configured_peer(arguments)
         require_valid(file, chosen)
         with in_toml(file):
-            if isinstance(chosen, Config) and (problems := store_changes.problems(chosen, file)):
+            problems = store_changes.problems(chosen, file) if isinstance(chosen, Config) else []
+            if problems:
                 raise ConfigError(*problems)
     understood = list(_understood(chosen)) if isinstance(chosen, Config) else []
     document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
@@ -66,7 +67,9 @@ def _understood(chosen: Config) -> Iterator[str]:
     ids = {typed: meant for meant, typed in chosen.quotas.spellings.items()}
     tables = {f"project {ids.get(typed, typed)}": table for typed, table in chosen.quotas.projects.items()}
     for whose, table in {"each project": chosen.quotas, **tables}.items():
-        if bounds := [_bound(name, bound) for name in NAMES if (bound := getattr(table, name)) is not None]:
+        quotas = {name: getattr(table, name) for name in NAMES}
+        bounds = [_bound(name, bound) for name, bound in quotas.items() if bound is not None]
+        if bounds:
             yield f"quotas of {whose}: {'; '.join(bounds)}"
 
 

@@ -108,7 +108,8 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 def configured(arguments: argparse.Namespace) -> config.Config:
     """Load the gateway's configuration from the file that `config_file` selects. Raises ConfigError."""
     file = config_file(arguments)
-    if {"group", "zone"} & read_toml(file).keys() == {"group"}:
+    settings = read_toml(file)
+    if "group" in settings and "zone" not in settings:
         raise ConfigError(
             f"{file} has [group] and no zone, like that of a witness. For a witness, `serve`, `join` and `rejoin` take "
             "--witness; run all other commands at a gateway, where `zonegw peer list` shows the witness"

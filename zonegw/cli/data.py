@@ -125,8 +125,8 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
         facts = [
             row["name"],
             decimal(row["size"] or 0),
-            row.get("server") and f"server {row['server']}",
-            "created_us" in row and f"made {moment(row['created_us'])}",
+            f"server {row['server']}" if row.get("server") else None,
+            f"made {moment(row['created_us'])}" if "created_us" in row else None,
             f"deleted {moment(row['deleted_us'])}" if "deleted_us" in row else "not deleted",
             f"project {row['owner']}",
         ]
@@ -139,7 +139,9 @@ def _why_retained(row: dict[str, Any]) -> str:
         return "restart the gateway, which is of an earlier release, to see the reasons"
     if not row.get("has_data", True):
         return "only a record: the data are missing"
-    period = f"{'then ' * row.get('is_last', False)}retention period: {row.get('left_s', 0) / 3600:.1f} h left"
+    period = f"retention period: {row.get('left_s', 0) / 3600:.1f} h left"
+    if row.get("is_last"):
+        period = f"then {period}"
     reasons = [
         period if why["name"] == "retention_period" and "left_s" in row else f"{why['label']}, until {why['until']}"
         for why in row["reasons"]
@@ -149,14 +151,15 @@ def _why_retained(row: dict[str, Any]) -> str:
 
 def _release(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "POST", "/data/deleted/release", confirmed=arguments.yes)
-    released, held = (
-        f"{len(rows)} images, {decimal(sum(row['size'] for row in rows))}"
-        for rows in (document["released"], document["held"])
-    )
-    rest = (
-        [f"retained: {held}. These are last copies. --yes releases them too, but {_RISK}"] if document["held"] else []
-    )
-    return show(arguments, document, f"released: {released}", *rest)
+    lines = [f"released: {_count_and_size(document['released'])}"]
+    if document["held"]:
+        held = _count_and_size(document["held"])
+        lines.append(f"retained: {held}. These are last copies. --yes releases them too, but {_RISK}")
+    return show(arguments, document, *lines)
+
+
+def _count_and_size(rows: list[dict[str, Any]]) -> str:
+    return f"{len(rows)} images, {decimal(sum(row['size'] for row in rows))}"
 
 
 def _scrub(arguments: argparse.Namespace) -> int:
@@ -175,10 +178,10 @@ def _undelete(arguments: argparse.Namespace) -> int:
 def _purge(arguments: argparse.Namespace) -> int:
     if arguments.image is not None:
         document = ask(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
-        was_last = (
-            f"; it was the last copy of server {plain(str(document['server']))}" if document.get("is_last") else ""
-        )
-        return show(arguments, document, f"the data of image {document['image']} are being removed{was_last}")
+        line = f"the data of image {document['image']} are being removed"
+        if document.get("is_last"):
+            line += f"; it was the last copy of server {plain(str(document['server']))}"
+        return show(arguments, document, line)
     rows = [row for row in ask(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project]
     if not rows:
         raise RuntimeError("no deleted image of this project is retained here: see `zonegw data deleted list`")

@@ -157,7 +157,8 @@ async def _best(copies: list[Manifest]) -> Manifest:
         gaps: list[Gap] = []
         async for _ in offline.what_is_left(manifest, gaps):
             pass
-        if not (size := sum(gap.end - gap.start for gap in gaps)):
+        size = sum(gap.end - gap.start for gap in gaps)
+        if not size:
             return manifest
         lost[size] = manifest
     return lost[min(lost)]
@@ -181,7 +182,10 @@ async def _write(manifest: Manifest, output: Path) -> list[Gap]:
     joined: list[Gap] = []
     for gap in sorted(gaps):
         is_next = joined and (joined[-1].end, joined[-1].container) == (gap.start, gap.container)
-        joined.append(gap._replace(start=joined.pop().start) if is_next else gap)
+        if is_next:
+            joined[-1] = gap._replace(start=joined[-1].start)
+        else:
+            joined.append(gap)
     return joined
 
 

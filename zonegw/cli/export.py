@@ -41,7 +41,8 @@ def _export(arguments: argparse.Namespace) -> int:
             failed[uuid] = str(error)
         _write(directory / f"{uuid}.json", [json.dumps(document | {"data": data}, indent=2).encode(), b"\n"])
         counts["images"] += 1
-        counts["data_files"] += data is not None
+        if data is not None:
+            counts["data_files"] += 1
         for kind in ("pending", "parked"):
             counts[kind] += len(document[kind])
     fsync_directory(directory)  # the gateway's disks may be wiped next
@@ -64,7 +65,7 @@ def documents(arguments: argparse.Namespace, *, everything: bool) -> Iterator[di
     while path is not None:
         page = ask(arguments, "GET", path)
         yield from page["images"]
-        path = page["next"] and f"{first}&after={page['next']}"
+        path = f"{first}&after={page['next']}" if page["next"] else None
 
 
 def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file: Path) -> str | None:

@@ -136,9 +136,13 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _role(name: str, peer: dict[str, Any], group: dict[str, Any]) -> str:
-    if peer["recovering"] or not peer["votes"]:
-        return "recovering" if peer["recovering"] else "learner"
-    return "witness" if not peer["api"] else "leader" if name == group["leader"] else "follower"
+    if peer["recovering"]:
+        return "recovering"
+    if not peer["votes"]:
+        return "learner"
+    if not peer["api"]:
+        return "witness"
+    return "leader" if name == group["leader"] else "follower"
 
 
 def _add(arguments: argparse.Namespace) -> int:
@@ -195,13 +199,16 @@ def _start(arguments: argparse.Namespace) -> str:
 def _recover(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
-    found = (offline.recover if arguments.yes else offline.survivor)(configured(arguments))
+    config = configured(arguments)
+    found = offline.recover(config) if arguments.yes else offline.survivor(config)
     others = ", ".join(found.others) or "none"
     document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}
-    dropped = (
-        f"The last {found.doubtful} log entries are dropped: they are not known to be committed, and their image "
-        "numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
-    ) * bool(found.doubtful)
+    dropped = ""
+    if found.doubtful:
+        dropped = (
+            f"The last {found.doubtful} log entries are dropped: they are not known to be committed, and their "
+            "image numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
+        )
     if arguments.yes:
         said = (
             f"{found.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"

@@ -32,8 +32,11 @@ def _list(arguments: argparse.Namespace) -> int:
     while query is not None:
         page = ask(arguments, "GET", f"/data/incomplete{query}")
         found = {name: so_far + page[name] for name, so_far in found.items()}
-        query = page["next"] and f"?after={page['next']}"
-    lines = [line for kind, heading in _KINDS.items() if found[kind] for line in (heading, *map(_line, found[kind]))]
+        query = f"?after={page['next']}" if page["next"] else None
+    lines = []
+    for kind, heading in _KINDS.items():
+        if found[kind]:
+            lines += [heading, *map(_line, found[kind])]
     lines.append(f"images checked: {found['checked']}; " + ", ".join(f"{kind}: {len(found[kind])}" for kind in _KINDS))
     if found["elsewhere"]:
         lines.append(f"not checked: {found['elsewhere']} whose data are in other zones; run this command there too")

@@ -166,7 +166,8 @@ def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
 
 def _status(arguments: argparse.Namespace) -> int:
     chosen = None if arguments.endpoint else configured(arguments)
-    endpoint, context = (_own_url(chosen), _own_certificate(chosen)) if chosen else (arguments.endpoint, None)
+    endpoint = _own_url(chosen) if chosen else arguments.endpoint
+    context = _own_certificate(chosen) if chosen else None
     try:
         direct = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
@@ -206,7 +207,9 @@ def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
 def _status_table(document: dict[str, Any]) -> PlainTable:
     table = PlainTable(title=f"gateway {document['gateway']} of zone {document['zone']}", show_header=False)
     block = document["block"]
-    copy = document.get("bulk_copy")
+    numbers_left = _with(str(document["ids_on_hand"]), "enough for", document["runway_s"])
+    if document["ids_low"]:
+        numbers_left += ", few"
     rows = {
         "state": document["state"],
         **_group_rows(document),
@@ -215,14 +218,18 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **_link_rows(document),
         "parked writes": str(document["parked"]),
         "records set aside": str(document.get("quarantined", "unknown")),
-        "image numbers left": _with(str(document["ids_on_hand"]), "enough for", document["runway_s"])
-        + (", few" if document["ids_low"] else ""),
+        "image numbers left": numbers_left,
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
-        **({} if document.get("learnt_projects") is None else {"learnt projects": str(document["learnt_projects"])}),
-        **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
-        **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
+    }
+    if document.get("learnt_projects") is not None:
+        rows["learnt projects"] = str(document["learnt_projects"])
+    if copy := document.get("bulk_copy"):
+        rows["bulk copy"] = f"{copy['percent']}% of {copy['images']} images"
+    if first := document.get("full_first"):
+        rows["full"] = forecast.described(first, document["full_in_s"])
+    rows |= {
         "images lacking data": str(document.get("images_lacking_data", "unknown")),
         **_public_images(document),
         "signatures": _signatures(document),

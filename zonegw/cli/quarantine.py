@@ -30,7 +30,8 @@ def _list(arguments: argparse.Namespace) -> int:
     for row in found["records"]:
         table.add_row(row["source"], _name(row), moment(row["since_us"]), row["reason"])
     hidden = found["count"] - len(found["records"])
-    return show(arguments, found, table, *([f"{hidden} more are not shown"] if hidden else []))
+    notes = [f"{hidden} more are not shown"] if hidden else []
+    return show(arguments, found, table, *notes)
 
 
 def _name(row: dict[str, Any]) -> str:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 EXIT_SKIPPED = 5
 _DRILLED = 5
 _RESTORE_TIMEOUT_S = 7200
+_DRILL_TIMEOUT_S = 1800
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra --volumes
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
@@ -144,7 +145,8 @@ def _duration(text: str) -> int:
 
 
 def _expiry(text: str) -> int:
-    if (seconds := _duration(text)) and typed_files.plain(text).strip().isdigit():
+    seconds = _duration(text)
+    if seconds and typed_files.plain(text).strip().isdigit():
         raise argparse.ArgumentTypeError(f"{text!r} needs a unit, as in {seconds}d")
     if re.fullmatch(r"\d+ *m", typed_files.plain(text).strip().lower()):
         raise argparse.ArgumentTypeError(f"{text!r} may mean minutes or months: write days, as in 30d")
@@ -273,9 +275,8 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
             )
         if not arguments.dry_run:
             raise RuntimeError(f"nothing was restored: {remarks[-1]}")
-    builder = Builder(
-        cloud, arguments.timeout or (1800 if arguments.drill else _RESTORE_TIMEOUT_S), arguments.availability_zone
-    )
+    default_timeout_s = _DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S
+    builder = Builder(cloud, arguments.timeout or default_timeout_s, arguments.availability_zone)
     work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
     plan, creations = _prepared(arguments, cloud, wanted, plan)
     outcomes = plan.outcomes
@@ -298,9 +299,12 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
     else:
         work("servers", Restore(builder).jobs(plan.items + plan.existing))
     remarks += _advice(wanted, outcomes)
-    if incomplete := 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete):
+    incomplete = 0 if arguments.drill else sum(outcome.result != FAILED for outcome in plan.incomplete)
+    if incomplete:
         remarks.append(f"no backup holds the volumes or the vTPM state of {typed_values.counted(incomplete, 'server')}")
-    status = _report(arguments, cloud, outcomes, outcomes, remarks, creations) or (EXIT_SKIPPED if incomplete else 0)
+    status = _report(arguments, cloud, outcomes, outcomes, remarks, creations)
+    if status == 0 and incomplete:
+        status = EXIT_SKIPPED
     if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):
         raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
@@ -350,7 +354,8 @@ def _work(
         try:
             for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
                 record(outcome)
-                failed += outcome.result == FAILED
+                if outcome.result == FAILED:
+                    failed += 1
                 bar.update(task, advance=1, failed=failed)
                 if not console.is_terminal:
                     print(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}", file=sys.stderr, flush=True)
@@ -396,18 +401,24 @@ def _report(
             floating.add_row(one.name, one.project, addresses["old"] or "", addresses["new"] or "not assigned")
     for one in sorted(outcomes, key=lambda one: (one.result == FAILED, one.project, one.name)):
         lines += [f"note: {_title(one)}: {note}" for note in one.notes]
-        lines += [f"{one.result}: {_title(one)}: {one.reason}"] * bool(one.reason)
+        if one.reason:
+            lines.append(f"{one.result}: {_title(one)}: {one.reason}")
         if is_dry and one.retention:
-            lines += [f"{one.result}: {_title(one)}"] * (not one.reason)
+            if not one.reason:
+                lines.append(f"{one.result}: {_title(one)}")
             lines += map(_decision, one.retention)
     summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
     lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
     servers = list(map(asdict, outcomes))
     document = {"zone": cloud.zone, "servers": servers, "counts": counts, "remarks": remarks, "dry_run": is_dry}
-    tables = [table] * bool(rows) + [floating] * any(row.floating_ips for row in rows)
+    tables = [table] if rows else []
+    if any(row.floating_ips for row in rows):
+        tables.append(floating)
     show(arguments, document | {"resources": list(map(asdict, creations))}, *tables, *map(printable, lines))
     has_failed = counts[FAILED] or any(row.result == FAILED for row in creations)
-    return 1 if has_failed else EXIT_SKIPPED if counts[SKIPPED] else 0
+    if has_failed:
+        return 1
+    return EXIT_SKIPPED if counts[SKIPPED] else 0
 
 
 def _volumes(outcome: Outcome) -> str | None:

@@ -100,7 +100,8 @@ def _directory_problem(change: _Change, there: _Found) -> str | None:
     new = change.new
     if new is None or new[0] != DIRECTORY:
         return None
-    if old and old[0] == DIRECTORY and (left := sum(_has_file(old, key) for key in there.missing)):
+    left = sum(_has_file(old, key) for key in there.missing) if old and old[0] == DIRECTORY else 0
+    if old and left:
         return (
             f"the data of {_images(left)} are in {in_words(old)}, but not in {in_words(new)}. Correct the entry, or "
             "move all files there"
@@ -116,7 +117,9 @@ def _directory_problem(change: _Change, there: _Found) -> str | None:
 def _data_problem(config: Config, change: _Change, there: _Found) -> str | None:
     if not change.data:
         return None
-    held = f"the store has the data of {_images(len(change.data))}{f' in {in_words(change.old)}' if change.old else ''}"
+    held = f"the store has the data of {_images(len(change.data))}"
+    if change.old:
+        held += f" in {in_words(change.old)}"
     if change.new is None:
         return f"{held}, but this configuration lacks it. Put its entry back, under this name"
     if there.error:
@@ -133,7 +136,10 @@ def _is_known_directory(change: _Change) -> bool:
     """Return whether the store is and stays a directory with a recorded ID. `_directory_problem` decides about such
     stores.
     """
-    return bool(change.identity and change.new and change.new[0] == (change.old or change.new)[0] == DIRECTORY)
+    if not (change.identity and change.new):
+        return False
+    old = change.old or change.new
+    return old[0] == change.new[0] == DIRECTORY
 
 
 def _awaits_new_disk(change: _Change) -> bool:
@@ -148,7 +154,7 @@ def _awaits_new_disk(change: _Change) -> bool:
 
 
 def _images(count: int) -> str:
-    return f"{count} image{'s' * (count != 1)}"
+    return "1 image" if count == 1 else f"{count} images"
 
 
 # The database.
@@ -208,7 +214,8 @@ def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
     mention = pack("zone") + pack(zone)
     for table in ("catalogue", "overlay"):
         for key, row in rows.scan(table):
-            if mention in row and (image := catalogue.get(rows, uuid_text(key))):
+            image = catalogue.get(rows, uuid_text(key)) if mention in row else None
+            if image:
                 yield image
     for table in ("graves", "unseen"):
         for _, row in rows.scan(table):
@@ -237,7 +244,8 @@ async def _search_remote(config: Config, change: _Change) -> _Found:
     try:
         missing = [key for key in sample if {await store.size(name) for name in _names(key)} == {None}]
         present = len(sample) - len(missing)
-        return _Found(present, missing, bool(present) or (isinstance(store, Listing) and await _has_objects(store)))
+        is_used = bool(present) or (isinstance(store, Listing) and await _has_objects(store))
+        return _Found(present, missing, is_used)
     finally:
         await store.close()
 

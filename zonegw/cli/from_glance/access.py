@@ -40,9 +40,10 @@ _FIXED = {
     "keystone_authtoken.enforce_token_bind": ("permissive|disabled", "a gateway doesn't check the binding of tokens"),
     "keystone_authtoken.certfile": ("", "a gateway shows Keystone no certificate: let it log in without one"),
     "keystone_authtoken.service_token_roles_required": (
-        _TRUE, "a service token counts only with one of service_token_roles: give one to the users of Nova and Cinder",
+        _TRUE,
+        "a service token counts only with one of service_token_roles: give one to the users of Nova and Cinder",
     ),
-}  # fmt: skip
+}
 
 
 def v3(url: str) -> str:
@@ -146,8 +147,10 @@ def policy(options: Options, carried: Carried) -> None:
     section = options.section("oslo_policy")
     named = section.text("policy_file")
     file = _policy_path(section, "policy_file", named or "policy.yaml", carried)
-    if not (file or named) and (file := options.files.find("policy.json")):
-        carried.to_do.append(f"{file} was read, as by earlier releases of Glance: check that yours reads it")
+    if not (file or named):
+        file = options.files.find("policy.json")
+        if file:
+            carried.to_do.append(f"{file} was read, as by earlier releases of Glance: check that yours reads it")
     if file:
         carried.set("policy", file=carried.file("policy.yaml", text_of(file)))
     names = [name for name in section.repeated("policy_dirs") or ["policy.d"] if name]
@@ -197,8 +200,10 @@ def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -
         carried.problem(section, "property_protection_file", f"{MISSING}, so no role has any property: copy it there")
     by_policy = section.text("property_protection_rule_format") == "policies"
     rows = []
-    for pattern, operations in sections_in(file).items() if file else ():
-        rows.append(row := dict[str, Any](pattern=pattern))
+    sections = sections_in(file) if file else {}
+    for pattern, operations in sections.items():
+        row: dict[str, Any] = {"pattern": pattern}
+        rows.append(row)
         for name in OPERATIONS:
             if (text := operations.get(name)) is None:
                 raise ConfigError(at(file, None, f"[{pattern}] needs all of {', '.join(OPERATIONS)}"))
@@ -221,7 +226,9 @@ def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
         if term in ("", EVERYONE) or re.fullmatch(r"role:[\w.-]+", term):
             roles.append(name or EVERYONE)
         elif term == f"rule:{name}" and name in rules:
-            if (inner := _roles(rules[name], {key: one for key, one in rules.items() if key != name})) is None:
+            other_rules = {key: other for key, other in rules.items() if key != name}
+            inner = _roles(rules[name], other_rules)
+            if inner is None:
                 return None
             roles += inner
         elif term != NOBODY:
@@ -240,9 +247,15 @@ def schema(options: Options, carried: Carried) -> None:
         return
     try:
         found = json.loads(text_of(file))
-        properties, required = (found["properties"], found.get("required")) if "properties" in found else (found, [])
+        if "properties" in found:
+            properties = found["properties"]
+            required = found.get("required")
+        else:
+            properties = found
+            required = []
         own = [name for name, one in properties.items() if _demands(one) != _demands(USUAL_PROPERTIES.get(name, {}))]
-        demanded, more = sorted({*own, *(required or ())}), sorted(properties.keys() - USUAL_PROPERTIES.keys())
+        demanded = sorted({*own, *(required or ())})
+        more = sorted(properties.keys() - USUAL_PROPERTIES.keys())
     except (ValueError, TypeError, AttributeError):
         raise ConfigError(at(file, None, "this is not JSON with a schema for each property")) from None
     if demanded:

@@ -67,7 +67,9 @@ class Carried:
         self.problems.append(f"[{section.names[0]}] {option}: {reason}")
 
     def report(self) -> str:
-        lines = [f"read {file}" for file in self.read] + (["not carried over from Glance:"] if self.left_out else [])
+        lines = [f"read {file}" for file in self.read]
+        if self.left_out:
+            lines.append("not carried over from Glance:")
         for reason in dict.fromkeys(self.left_out.values()):
             lines += [f"  {reason}:", *(f"    {name}" for name, own in self.left_out.items() if own == reason)]
         lines += [f"to do: {text}" for text in self.to_do]

@@ -60,10 +60,13 @@ class Files:
     """
 
     def __init__(self, given: Sequence[Path]) -> None:
-        first, *more = given = [path.absolute() for path in given]
+        given = [path.absolute() for path in given]
+        first, *more = given
         self.home = first if os.path.isdir(first) else first.parent
         if self.home.name.endswith(".conf.d"):
-            self.home, first, more = self.home.parent, self.home.parent, given
+            self.home = self.home.parent
+            first = self.home
+            more = given
         self.guesses: list[str] = []
         self._found: set[Path] = set()
         # A container's files are either a copy of its directory tree, or in one directory with Kolla's config.json.
@@ -75,7 +78,9 @@ class Files:
             first /= _MAIN
         self._directories = [*filter(os.path.isdir, more), *(one.parent for one in reversed(more)), self.home]
         places = [*self.beside("glance.conf", "glance-image-import.conf"), first, *self._conf_dirs(first), *more]
-        found = [file for one in places for file in (files_in(one, ".conf") if os.path.isdir(one) else [one])]
+        found = []
+        for place in places:
+            found += files_in(place, ".conf") if os.path.isdir(place) else [place]
         self.read = list(dict.fromkeys(reversed(found)))[::-1]
         if self.beside("glance.conf") and self.home / "glance.conf" not in given:
             self.guesses.append("glance.conf was read, as by the program glance-api; a WSGI server doesn't read it")
@@ -87,8 +92,10 @@ class Files:
         by_oslo = {one.name: one for one in map(Path, cfg.find_config_dirs("glance", "glance-api"))}
         found = []
         for name in dict.fromkeys(("glance.conf.d", f"{_MAIN}.d", f"{main.name}.d")):
-            found += (beside := self.beside(name))
-            if not beside and (other := by_oslo.get(name)) and not (self._is_moved and other.is_relative_to("/etc")):
+            beside = self.beside(name)
+            found += beside
+            other = by_oslo.get(name)
+            if not beside and other and not (self._is_moved and other.is_relative_to("/etc")):
                 self.guesses.append(f"{other} was read, as by a Glance that runs on this machine")
                 found.append(other)
         return found

@@ -174,7 +174,10 @@ class Section:
         return self.parsed(name, str, "a string") or None
 
     def secret(self, name: str) -> str | None:
-        return self.options.expanded(found[-1]) or None if (found := self.assignments(name)) else None
+        assignments = self.assignments(name)
+        if not assignments:
+            return None
+        return self.options.expanded(assignments[-1]) or None
 
     def repeated(self, name: str) -> list[str]:
         return [self.options.expanded(one) for one in self.assignments(name)]

@@ -37,7 +37,8 @@ def pipeline(options: Options, carried: Carried) -> None:
         return
     found = sections_in(file, configparser.ConfigParser(interpolation=None, strict=False))
     parts = {name.partition(":")[2].strip(): part for name, part in found.items()}
-    if (top := f"glance-api-{flavor}" if flavor else "glance-api") not in parts:
+    top = f"glance-api-{flavor}" if flavor else "glance-api"
+    if top not in parts:
         carried.problem(section, "flavor", f"{file} has no such pipeline, so Glance's middleware is unknown")
         return
     factories = []
@@ -70,7 +71,9 @@ def _reached(
     against cycles.
     """
     yield name
-    for key, value in parts.get(name, {}).items() if name not in above else ():
+    if name in above:
+        return
+    for key, value in parts.get(name, {}).items():
         if key in ("pipeline", "next", "filter-with", flavor) or key.startswith("/"):
             for inner in value.split():
                 yield from _reached(inner, parts, flavor, (*above, name))

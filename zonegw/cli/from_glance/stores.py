@@ -42,7 +42,7 @@ def stores(options: Options, carried: Carried) -> None:
             where, option = (main, "enabled_backends") if several else (common, "stores")
             carried.leave_out(where, f"{option}: {old}", f"{reason}; its data are copied into the default store")
             continue
-        entries.append(given(name=name, aliases=[old], default=old == default or None, **entry))
+        entries.append(given(name=name, aliases=[old], default=True if old == default else None, **entry))
     if entries:
         carried.values["stores"] = entries
     if not any(entry.get("default") for entry in entries):
@@ -138,7 +138,8 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
 
 def _s3(name: str, section: Section, carried: Carried) -> Entry:
     host, bucket, access_key = (section.text(f"s3_store_{key}") for key in ("host", "bucket", "access_key"))
-    if not (host and bucket and access_key and (secret := section.secret("s3_store_secret_key"))):
+    secret = section.secret("s3_store_secret_key") if host and bucket and access_key else None
+    if not (host and secret):
         raise _Unusable("a gateway needs host, bucket, access key and secret key of S3")
     scheme, _, place = host.rpartition("://")
     is_virtual = section.text("s3_store_bucket_url_format") == "virtual"

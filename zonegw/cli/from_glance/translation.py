@@ -13,7 +13,7 @@ from zonegw.cli.from_glance.options import Options, Section
 from zonegw.cli.from_glance.pipeline import pipeline
 from zonegw.cli.from_glance.stores import stores
 from zonegw.config.imports import METHODS, WEB_DOWNLOAD
-from zonegw.config.limits import WIDE_ITEMS_MAX
+from zonegw.config.limits import MIB, WIDE_ITEMS_MAX
 from zonegw.config.notifications import OSLO_OPTIONS
 
 _PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata", "no_op")
@@ -111,7 +111,8 @@ def _mebibytes(text: str) -> int:
     """Convert a Glance size such as "500GB" to whole MiB, rounding up. Raises ValueError."""
     if (found := re.fullmatch(r"(\d+)(?:([KMGT]?)B)?", text)) is None:
         raise ValueError
-    return -(-(int(found[1]) << 10 * " KMGT".index(found[2] or " ")) >> 20)
+    size_bytes = int(found[1]) << (10 * " KMGT".index(found[2] or " "))
+    return (size_bytes + MIB - 1) // MIB
 
 
 def _quotas(options: Options, carried: Carried) -> None:
@@ -138,7 +139,8 @@ def _among(section: Section, option: str, known: Sequence[str], note: Callable[.
 
 
 def _imports(options: Options, carried: Carried) -> None:
-    methods = _among(main := options.section("DEFAULT"), "enabled_import_methods", METHODS, carried.leave_out)
+    main = options.section("DEFAULT")
+    methods = _among(main, "enabled_import_methods", METHODS, carried.leave_out)
     if main.flag("enable_image_import") is False:
         methods = []
     web = options.section("import_filtering_opts")
@@ -153,7 +155,7 @@ def _imports(options: Options, carried: Carried) -> None:
         "import.web_download",
         allowed_schemes=schemes,
         allowed_hosts=hosts,
-        allowed_ports=ports and sorted({*ports, 80, 443}),
+        allowed_ports=sorted({*ports, 80, 443}) if ports else ports,
         disallowed_schemes=web.items("disallowed_schemes") if schemes == [] else None,
         disallowed_hosts=None if hosts else web.items("disallowed_hosts"),
         disallowed_ports=web.items("disallowed_ports", int) if ports == [] else None,
@@ -204,7 +206,8 @@ def _notifications(options: Options, carried: Carried) -> None:
     if not url.startswith(("rabbit://", "kombu://")):
         carried.leave_out(section, "transport_url", "notifications go to RabbitMQ only, which a URL must name")
         return
-    if "@" not in (query := url.partition("?")[2]):  # otherwise the "?" is part of a password
+    query = url.partition("?")[2]
+    if "@" not in query:  # otherwise the "?" is part of a password
         options.override("oslo_messaging_rabbit", dict(parse_qsl(query)), options.files.read[-1])
         url = url.partition("?")[0]
     if is_tls := rabbit.flag("ssl"):
@@ -212,7 +215,8 @@ def _notifications(options: Options, carried: Carried) -> None:
         carried.to_do.append("check that RabbitMQ's certificate names the hosts of the URL: a gateway verifies it")
     for option, key in OSLO_OPTIONS.items():
         if not key.endswith("_file"):
-            carried.set("notifications", **{key: (rabbit.number if "quorum_" in key else rabbit.flag)(option)})
+            value = rabbit.number(option) if "quorum_" in key else rabbit.flag(option)
+            carried.set("notifications", **{key: value})
         elif is_tls and (key != "key_file" or "cert_file" in carried.values["notifications"]):
             carried.set("notifications", **{key: carried.copy(f"rabbit-{key[:-5]}.pem", rabbit, option)})
     carried.set(

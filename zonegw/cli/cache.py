@@ -42,10 +42,10 @@ def _list(arguments: argparse.Namespace) -> int:
     title = f"{decimal(document['used_bytes'])} cached, {decimal(document['pinned_bytes'])} pinned"
     table = PlainTable("image", "name", "size", "state", "pinned by", "last used", title=title)
     for row in document["images"]:
-        at = "" if row["last_used_us"] is None else moment(row["last_used_us"])
+        last_used = "" if row["last_used_us"] is None else moment(row["last_used_us"])
         name = "(deleted)" if row["gone"] else row["name"] or ""
         size = "" if row["bytes"] is None else decimal(row["bytes"])
-        table.add_row(row["image"] or "unknown", name, size, row["state"], row["pinned"] or "", at)
+        table.add_row(row["image"] or "unknown", name, size, row["state"], row["pinned"] or "", last_used)
     return show(arguments, document, table)
 
 
@@ -55,9 +55,9 @@ def _seed(arguments: argparse.Namespace) -> int:
     directory = configured(arguments).data_dir
     with (
         arguments.file.open("rb") as file,
-        exchange(directory, "PUT", path, iter(lambda: file.read(PIECE_BYTES), b"")) as answer,
+        exchange(directory, "PUT", path, iter(lambda: file.read(PIECE_BYTES), b"")) as response,
     ):
-        document = json.load(answer)
+        document = json.load(response)
     if "error" in document:
         raise RuntimeError(document["error"])
     if document["taken"]:

@@ -46,115 +46,115 @@ def _check(arguments: argparse.Namespace) -> int:
 
     file = config_file(arguments)
     with mistakes.printed("zonegw") as warnings:
-        chosen = configured_peer(arguments)
-        require_valid(file, chosen)
+        config = configured_peer(arguments)
+        require_valid(file, config)
         with in_toml(file):
-            problems = store_changes.problems(chosen, file) if isinstance(chosen, Config) else []
+            problems = store_changes.problems(config, file) if isinstance(config, Config) else []
             if problems:
                 raise ConfigError(*problems)
-    understood = list(_understood(chosen)) if isinstance(chosen, Config) else []
+    understood = list(_describe_settings(config)) if isinstance(config, Config) else []
     document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
     return show(arguments, document, *map(printable, understood), config_check.verdict(file, warnings))
 
 
-def _understood(chosen: Config) -> Iterator[str]:
+def _describe_settings(config: Config) -> Iterator[str]:
     """Describe the configured ID mappings and quotas, so that the operator can check how they were read."""
-    for local, shared in chosen.auth.projects.items():
+    for local, shared in config.auth.projects.items():
         yield f"project {local} of this zone is {shared} in the catalogue"
-    if chosen.key_manager is not None:
-        for local, shared in chosen.key_manager.certificates.items():
+    if config.key_manager is not None:
+        for local, shared in config.key_manager.certificates.items():
             yield f"certificate {local} of this zone is {shared} in the catalogue"
-    ids = {typed: meant for meant, typed in chosen.quotas.spellings.items()}
-    tables = {f"project {ids.get(typed, typed)}": table for typed, table in chosen.quotas.projects.items()}
-    for whose, table in {"each project": chosen.quotas, **tables}.items():
+    ids = {typed: meant for meant, typed in config.quotas.spellings.items()}
+    tables = {f"project {ids.get(typed, typed)}": table for typed, table in config.quotas.projects.items()}
+    for whose, table in {"each project": config.quotas, **tables}.items():
         quotas = {name: getattr(table, name) for name in NAMES}
-        bounds = [_bound(name, bound) for name, bound in quotas.items() if bound is not None]
+        bounds = [_describe_quota(name, bound) for name, bound in quotas.items() if bound is not None]
         if bounds:
             yield f"quotas of {whose}: {'; '.join(bounds)}"
 
 
-def _bound(name: str, bound: int) -> str:
+def _describe_quota(name: str, bound: int) -> str:
     if bound == UNBOUNDED:
         return f"{name} has no bound"
     return f"{name} is {size_in_words(bound * MIB) if name in (SIZE, STAGE) else bound}"
 
 
-def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> None:
+def require_valid(file: Path, config: Config | WitnessConfig | None = None) -> None:
     """Check a configuration against this machine's files, certificates and addresses, and raise ConfigError with the
     problems found.
 
-    `chosen` is the configuration if it is already loaded. Otherwise a gateway's configuration is loaded from `file`.
+    `config` is the configuration if it is already loaded. Otherwise a gateway's configuration is loaded from `file`.
     """
-    chosen = chosen or load(file)
-    directories: dict[str, Path | None] = {"data_dir": chosen.data_dir}
-    listeners = {"monitoring.listen": chosen.monitoring_listen}
+    config = config or load(file)
+    directories: dict[str, Path | None] = {"data_dir": config.data_dir}
+    listeners = {"monitoring.listen": config.monitoring_listen}
     problems = []
-    if isinstance(chosen, Config):
-        listeners |= {"images.listen": chosen.listen, "interzone.listen": chosen.interzone_listen}
-        in_files = [store for store in chosen.stores if isinstance(store, FilesystemConfig)]
+    if isinstance(config, Config):
+        listeners |= {"images.listen": config.listen, "interzone.listen": config.interzone_listen}
+        in_files = [store for store in config.stores if isinstance(store, FilesystemConfig)]
         directories |= {f"{store.key}.directory": store.directory for store in in_files}
-        directories["import.work_directory"] = chosen.imports.work_directory
-        problems += _gateway_problems(chosen)
-    if chosen.group is not None:
-        listeners |= {"group.raft_listen": chosen.group.raft_listen, "group.api_listen": chosen.group.api_listen}
-        directories["group.directory"] = chosen.group.directory
-        if chosen.group.authority is not None:
+        directories["import.work_directory"] = config.imports.work_directory
+        problems += _gateway_problems(config)
+    if config.group is not None:
+        listeners |= {"group.raft_listen": config.group.raft_listen, "group.api_listen": config.group.api_listen}
+        directories["group.directory"] = config.group.directory
+        if config.group.authority is not None:
             try:
-                declared_authority(chosen.group.authority, chosen.tls if isinstance(chosen, Config) else None)
+                declared_authority(config.group.authority, config.tls if isinstance(config, Config) else None)
             except ConfigError as error:
                 problems += error.problems
     # A witness has no socket that shows whether it runs.
-    running = isinstance(chosen, WitnessConfig) or _is_running(chosen.data_dir)
+    running = isinstance(config, WitnessConfig) or _is_running(config.data_dir)
     problems += config_check.listen_problems(listeners, running=running)
-    problems += config_check.directory_problems(directories) + config_check.owner_problems(chosen, file)
+    problems += config_check.directory_problems(directories) + config_check.owner_problems(config, file)
     if problems:
         with in_toml(file):
             raise ConfigError(*problems)
 
 
-def _gateway_problems(chosen: Config) -> list[str]:
+def _gateway_problems(config: Config) -> list[str]:
     problems = []
-    keystone = chosen.auth.keystone
-    if chosen.tls is not None:
-        files = WithRenewal(chosen.tls, chosen.data_dir)
-        problems += config_check.certificate_problems(files, chosen.gateway, "gateway", chosen.zone)
-    if chosen.notifications is not None:
+    keystone = config.auth.keystone
+    if config.tls is not None:
+        files = WithRenewal(config.tls, config.data_dir)
+        problems += config_check.certificate_problems(files, config.gateway, "gateway", config.zone)
+    if config.notifications is not None:
         from zonegw.notifications import broker
 
         try:
-            broker.check(chosen.notifications)
+            broker.check(config.notifications)
         except ConfigError as error:
             problems += error.problems
-    if chosen.imports.convert_to and shutil.which("qemu-img") is None:
+    if config.imports.convert_to and shutil.which("qemu-img") is None:
         problems.append("import.convert_to needs the program qemu-img: install it (on Debian, qemu-utils)")
-    if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:
+    if "tokens" in config.auth.methods and config.auth.tokens_file is not None:
         try:
-            read_tokens(chosen.auth.tokens_file)
+            read_tokens(config.auth.tokens_file)
         except ConfigError as error:
             problems += error.problems
-    if chosen.tls_cert is not None:
+    if config.tls_cert is not None:
         try:
-            server_context(chosen.tls_cert, chosen.tls_key)
+            server_context(config.tls_cert, config.tls_key)
         except ConfigError as error:
             problems += error.problems
-    places = [*(("registry.endpoints", url) for url in chosen.endpoints), ("interzone.advertise", chosen.advertise)]
+    urls = [*(("registry.endpoints", url) for url in config.endpoints), ("interzone.advertise", config.advertise)]
     authorities: dict[str, Path | None] = {}
     if keystone is not None:
-        places.append(("auth.keystone.url", keystone.url))
+        urls.append(("auth.keystone.url", keystone.url))
         authorities["auth.keystone.ca_file"] = keystone.ca_file
-    if chosen.key_manager is not None:
+    if config.key_manager is not None:
         from zonegw.key_manager.signatures import load_cursive
 
-        places.append(("key_manager.url", chosen.key_manager.url))
-        authorities["key_manager.ca_file"] = chosen.key_manager.ca_file
+        urls.append(("key_manager.url", config.key_manager.url))
+        authorities["key_manager.ca_file"] = config.key_manager.ca_file
         try:
             load_cursive()
         except ConfigError as error:
             problems += error.problems
-    for store in chosen.stores:
+    for store in config.stores:
         if isinstance(store, SwiftConfig | S3Config):
             authorities[f"{store.key}.ca_file"] = store.ca_file
-            places += [(f"{store.key}.{key}", getattr(store, key, None)) for key in ("auth_url", "url", "endpoint")]
+            urls += [(f"{store.key}.{key}", getattr(store, key, None)) for key in ("auth_url", "url", "endpoint")]
     for key, file in authorities.items():
         try:
             if file is not None:
@@ -163,7 +163,7 @@ def _gateway_problems(chosen: Config) -> list[str]:
             problems.append(f"{key}: {file} has no certificate in PEM format")
         except OSError as error:
             problems.append(f"{key}: {cause_of(error)}")
-    return problems + config_check.host_problems(places)
+    return problems + config_check.host_problems(urls)
 
 
 def _is_running(data_dir: Path) -> bool:

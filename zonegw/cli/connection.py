@@ -142,8 +142,8 @@ def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> A
 
     Raises RuntimeError if the gateway refuses the request or is not running.
     """
-    with _answer(arguments, method, path, body) as answer:
-        return json.loads(answer.read() or b"null")
+    with _checked_response(arguments, method, path, body) as response:
+        return json.loads(response.read() or b"null")
 
 
 def download(arguments: argparse.Namespace, path: str) -> Iterator[bytes]:
@@ -151,19 +151,21 @@ def download(arguments: argparse.Namespace, path: str) -> Iterator[bytes]:
 
     An interrupted response may end without an error, so the caller must check its size.
     """
-    with _answer(arguments, "GET", path, {}) as answer:
-        while piece := answer.read(PIECE_BYTES):
+    with _checked_response(arguments, "GET", path, {}) as response:
+        while piece := response.read(PIECE_BYTES):
             yield piece
 
 
 @contextmanager
-def _answer(
+def _checked_response(
     arguments: argparse.Namespace, method: str, path: str, body: dict[str, Any]
 ) -> Iterator[http.client.HTTPResponse]:
-    with exchange(configured(arguments).data_dir, method, path, json.dumps(body).encode() if body else None) as answer:
-        if answer.status >= 400:
-            raise RuntimeError(json.loads(answer.read())["error"])
-        yield answer
+    with exchange(
+        configured(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
+    ) as response:
+        if response.status >= 400:
+            raise RuntimeError(json.loads(response.read())["error"])
+        yield response
 
 
 @contextmanager
@@ -212,11 +214,11 @@ def show(arguments: argparse.Namespace, document: Any, *shown: Table | str) -> i
     if arguments.json:
         print(json.dumps(document, indent=2, default=_printable))
         return 0
-    for one in shown:
-        if isinstance(one, str):
-            print(one)
+    for part in shown:
+        if isinstance(part, str):
+            print(part)
         else:
-            print_table(one)
+            print_table(part)
     return 0
 
 

@@ -42,7 +42,7 @@ It needs no gateway, registry or database, and changes nothing in the store. Wit
 configuration are read. The exit status is 0 only if the file is complete and has the image's sha512. If the image is
 corrupt, the file gets all intact parts, with zeros in the gaps; the gaps are listed, and the exit status is 1.
 """
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _GAPS_SHOWN = 20
 
 
@@ -73,7 +73,7 @@ def _convert(arguments: argparse.Namespace) -> int:
     with _bar() as bar:
         task = bar.add_task("", total=None)
         while state["is_running"]:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
             state = ask(arguments, "GET", "/data/conversion")
             bar.update(task, total=state["total_bytes"], completed=state["done_bytes"])
     form = "deduplicated" if state["deduplicate"] else "made whole, since the store lacks `deduplicate = true`"
@@ -121,22 +121,22 @@ async def _pack_store(arguments: argparse.Namespace) -> AsyncIterator[PackStore]
 async def _from_store(arguments: argparse.Namespace) -> int:
     async with _pack_store(arguments) as pack_store:
         wanted = (arguments.image or "").lower()
-        found = (
+        manifests = (
             {wanted: await Manifest.open(pack_store, wanted)}
             if is_key(wanted)
             else await offline.manifests_in(pack_store)
         )
         if arguments.image is None:
-            return _list(arguments, found)
-        chosen = [one for key, one in found.items() if one and wanted in (key, one.description.image)]
-        if not chosen:
+            return _list(arguments, manifests)
+        copies = [copy for key, copy in manifests.items() if copy and wanted in (key, copy.description.image)]
+        if not copies:
             raise RuntimeError(f"the store has no intact manifest of {arguments.image!r}; without IMAGE you get a list")
-        if len({one.description.sha512 for one in chosen}) > 1:
-            keys = ", ".join(one.description.id for one in chosen)
+        if len({copy.description.sha512 for copy in copies}) > 1:
+            keys = ", ".join(copy.description.id for copy in copies)
             raise RuntimeError(f"different data were uploaded to that image; name one of their keys: {keys}")
-        manifest = chosen[0] if len(chosen) == 1 else await _best(chosen)
+        manifest = copies[0] if len(copies) == 1 else await _most_intact(copies)
         gaps = await _write(manifest, arguments.output)
-    listed = [{"offset": start, "size": end - start, "object": described(one)} for start, end, one in gaps]
+    listed = [{"offset": start, "size": end - start, "object": described(container)} for start, end, container in gaps]
     document = _row(manifest) | {"is_complete": not gaps, "gaps": listed}
     if not gaps:
         return show(arguments, document, f"{arguments.output}: {decimal(manifest.size)}, with the right sha512")
@@ -148,7 +148,7 @@ async def _from_store(arguments: argparse.Namespace) -> int:
     return 1
 
 
-async def _best(copies: list[Manifest]) -> Manifest:
+async def _most_intact(copies: list[Manifest]) -> Manifest:
     """Read the copies of an image, and return the copy with the fewest lost bytes. A repair may have left a corrupt
     copy beside an intact one.
     """
@@ -194,16 +194,16 @@ def _row(manifest: Manifest) -> dict[str, Any]:
     return {"key": manifest.description.id} | {name: getattr(manifest.description, name) for name in names}
 
 
-def _list(arguments: argparse.Namespace, found: dict[str, Manifest | None]) -> int:
-    rows = sorted(map(_row, filter(None, found.values())), key=lambda row: row["created_us"] or 0)
-    damaged = [key for key, manifest in found.items() if manifest is None]
+def _list(arguments: argparse.Namespace, manifests: dict[str, Manifest | None]) -> int:
+    rows = sorted(map(_row, filter(None, manifests.values())), key=lambda row: row["created_us"] or 0)
+    corrupt = [key for key, manifest in manifests.items() if manifest is None]
     table = PlainTable("image", "name", "owner", "created at", "size", title=f"{len(rows)} deduplicated images")
     for row in rows:
         created = moment(row["created_us"]) if row["created_us"] else ""
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
-    warnings = [f"the manifest {key} is corrupt" for key in damaged]
-    if not found and arguments.directory:
+    warnings = [f"the manifest {key} is corrupt" for key in corrupt]
+    if not manifests and arguments.directory:
         warnings.append(
             "if you expected images: --directory takes the `directory` of a store, such as /var/lib/zonegw/data"
         )
-    return show(arguments, {"images": rows, "damaged": damaged}, table, *warnings)
+    return show(arguments, {"images": rows, "damaged": corrupt}, table, *warnings)

@@ -76,7 +76,7 @@ def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file
     problem: RuntimeError | None = None
     for copy in copies:
         try:
-            if not _has(file, copy["sha512"]):
+            if not _is_saved(file, copy["sha512"]):
                 _write(file, verified(download(arguments, f"/salvage/{copy['store']}/{copy['key']}"), copy))
         except RuntimeError as error:
             problem = error
@@ -87,7 +87,7 @@ def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file
     return None
 
 
-def _has(file: Path, sha512: str | None) -> bool:
+def _is_saved(file: Path, sha512: str | None) -> bool:
     """Return whether `file` exists with this sha512, which means that an earlier run has saved it."""
     if not file.exists():
         return False

@@ -135,8 +135,8 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
         json.dump(report.document() | {"dry_run": is_dry}, sys.stdout, indent=2)  # in pieces: the lists can be long
         print()
     else:
-        for kind, found in (("note", report.notes), ("problem", report.problems)):
-            for subject, reason in sorted(found):
+        for kind, entries in (("note", report.notes), ("problem", report.problems)):
+            for subject, reason in sorted(entries):
                 print(f"{kind}: {_printable(subject)}: {_printable(reason)}")
         print(("dry run, nothing was changed; " if is_dry else "") + report.summary())
     return int(bool(report.problems))
@@ -144,7 +144,7 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
 
 def _printable(text: str) -> str:
     """Escape unprintable characters for the terminal. Reports contain property names, which tenants choose."""
-    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 
 @contextmanager
@@ -176,10 +176,10 @@ def _progress() -> Iterator[Callable[[str], None]]:
 def _glance(arguments: argparse.Namespace) -> Iterator[Glance]:
     from zonegw.takeover.login import logged_in
 
-    found = logged_in(
+    client = logged_in(
         arguments.os_cloud, arguments.os_region_name, arguments.endpoint, arguments.admin_role, arguments.os_cacert
     )
-    with closing(found) as glance:
+    with closing(client) as glance:
         glance.check()
         yield glance
 
@@ -207,7 +207,7 @@ def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
 
     is_open = bool(gateway.states())
     if arguments.force:
-        _give_up(arguments, gateway, report)
+        _note_ignored_problems(arguments, gateway, report)
     else:
         with _glance(arguments) as glance:
             if is_open and not arguments.endpoint:
@@ -226,22 +226,22 @@ def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
         report.notes.append(("nothing to finish", "this zone has no unfinished import"))
 
 
-def _give_up(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
+def _note_ignored_problems(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
     """Run the checks for `finish --force`, as far as Glance and the data stores respond, and turn their problems into
     notes.
     """
     from zonegw.takeover.ending import look_alone, prove_complete
 
-    is_asked = False
+    has_checked_glance = False
     try:
         if arguments.endpoint:
             with _glance(arguments) as glance:
                 prove_complete(glance, gateway, report)
-            is_asked = True
+            has_checked_glance = True
     except (RuntimeError, ConfigError) as error:
         report.problem("Glance", str(error))
     try:
-        if not is_asked:
+        if not has_checked_glance:
             look_alone(gateway, report)
     except RuntimeError as error:
         report.problem("stores", str(error))

@@ -105,26 +105,28 @@ def _init(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
     offline.found(configured(arguments), arguments.name, arguments.raft, arguments.api)
-    said = f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
-    return show(arguments, {"name": arguments.name}, said)
+    message = (
+        f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
+    )
+    return show(arguments, {"name": arguments.name}, message)
 
 
 def _authority(arguments: argparse.Namespace) -> int:
     from zonegw.group.directory import create_authority
 
     is_new = create_authority(arguments.directory)
-    said = "created ca.pem and ca.key in {}" if is_new else "{} has an authority already; nothing was changed"
-    return show(arguments, {"changed": is_new}, said.format(arguments.directory))
+    message = "created ca.pem and ca.key in {}" if is_new else "{} has an authority already; nothing was changed"
+    return show(arguments, {"changed": is_new}, message.format(arguments.directory))
 
 
-def _ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
+def _group_request(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
     if configured(arguments).group is None:
         raise ConfigError("this is a single gateway: for several, see `zonegw group init`")
     return ask(arguments, method, path, **body)
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    group = _ask(arguments, "GET", "/group")
+    group = _group_request(arguments, "GET", "/group")
     table = PlainTable("name", "role", "connected", "lag", "raft", "api", title=f"peers, as {group['name']} sees them")
     for name, peer in group["peers"].items():
         connected = {None: "unknown", True: "yes", False: "NO"}[peer["connected"]]
@@ -148,31 +150,33 @@ def _role(name: str, peer: dict[str, Any], group: dict[str, Any]) -> str:
 def _add(arguments: argparse.Namespace) -> int:
     if arguments.witness == bool(arguments.api):
         raise ConfigError("give --api for a gateway, or --witness for a peer that only votes")
-    added = _ask(arguments, "POST", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
+    added = _group_request(arguments, "POST", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
     witness = " --witness" if arguments.witness else ""
-    said = (
+    message = (
         f"On the machine of {arguments.name}, within an hour:\n\n"
         f"  zonegw join{witness} {added['token']}\n"
         f"  zonegw serve{witness}\n\n"
         "It votes as soon as it has caught up; `zonegw peer list` shows that."
     )
-    return show(arguments, added, said)
+    return show(arguments, added, message)
 
 
 def _move(arguments: argparse.Namespace) -> int:
-    moved = _ask(arguments, "PATCH", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
-    said = f"{arguments.name} has new addresses. Make its group.raft_listen and api_listen fit them, and restart it."
-    return show(arguments, moved, said)
+    moved = _group_request(arguments, "PATCH", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
+    message = f"{arguments.name} has new addresses. Make its group.raft_listen and api_listen fit them, and restart it."
+    return show(arguments, moved, message)
 
 
 def _remove(arguments: argparse.Namespace) -> int:
-    removed = _ask(arguments, "DELETE", f"/group/peers/{arguments.name}", force=arguments.force)
-    said = f"{arguments.name} is removed, and stops if it runs. Delete its data_dir, its group.directory and its keys."
-    return show(arguments, removed, said)
+    removed = _group_request(arguments, "DELETE", f"/group/peers/{arguments.name}", force=arguments.force)
+    message = (
+        f"{arguments.name} is removed, and stops if it runs. Delete its data_dir, its group.directory and its keys."
+    )
+    return show(arguments, removed, message)
 
 
 def _transfer(arguments: argparse.Namespace) -> int:
-    done = _ask(arguments, "POST", "/group/transfer", to=arguments.name)
+    done = _group_request(arguments, "POST", "/group/transfer", to=arguments.name)
     return show(arguments, done, f"{done['to']} leads.")
 
 
@@ -181,18 +185,20 @@ def _join(arguments: argparse.Namespace) -> int:
 
     token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
     record = offline.join(configured_peer(arguments), token)
-    return show(arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start(arguments)}")
+    return show(
+        arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start_hint(arguments)}"
+    )
 
 
 def _rejoin(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
     record = offline.rejoin(configured_peer(arguments))
-    said = f"{record.name} has an empty store. It votes again when it has caught up; all other peers must run."
-    return show(arguments, {"name": record.name}, f"{said} {_start(arguments)}")
+    message = f"{record.name} has an empty store. It votes again when it has caught up; all other peers must run."
+    return show(arguments, {"name": record.name}, f"{message} {_start_hint(arguments)}")
 
 
-def _start(arguments: argparse.Namespace) -> str:
+def _start_hint(arguments: argparse.Namespace) -> str:
     return f"Start it with `zonegw serve{' --witness' if arguments.witness else ''}`."
 
 
@@ -200,25 +206,26 @@ def _recover(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
     config = configured(arguments)
-    found = offline.recover(config) if arguments.yes else offline.survivor(config)
-    others = ", ".join(found.others) or "none"
-    document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}
+    survivor = offline.recover(config) if arguments.yes else offline.survivor(config)
+    others = ", ".join(survivor.others) or "none"
+    document = {"name": survivor.name, "term": survivor.term, "index": survivor.index, "others": list(survivor.others)}
     dropped = ""
-    if found.doubtful:
+    if survivor.doubtful:
         dropped = (
-            f"The last {found.doubtful} log entries are dropped: they are not known to be committed, and their "
+            f"The last {survivor.doubtful} log entries are dropped: they are not known to be committed, and their "
             "image numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
         )
     if arguments.yes:
-        said = (
-            f"{found.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"
-            f"Never start the removed peers again ({others}): unless they reach {found.name}, they act as the zone too."
+        message = (
+            f"{survivor.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"
+            f"Never start the removed peers again ({others}): unless they reach {survivor.name}, "
+            "they act as the zone too."
         )
     else:
-        said = (
-            f"{found.name} has the log up to term {found.term}, index {found.index}. Other peers: {others}.\n"
+        message = (
+            f"{survivor.name} has the log up to term {survivor.term}, index {survivor.index}. Other peers: {others}.\n"
             "If several gateways are left, choose the one with the highest term, then index. Writes that it lacks and "
             "that had not reached the registry are lost, and so are image data that only the others have.\n"
             "Nothing was changed: add --yes to go on with this gateway alone."
         )
-    return show(arguments, document | {"dropped": found.doubtful, "recovered": arguments.yes}, dropped + said)
+    return show(arguments, document | {"dropped": survivor.doubtful, "recovered": arguments.yes}, dropped + message)

@@ -27,21 +27,23 @@ def add(verbs: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found: dict[str, Any] = {**{kind: [] for kind in _KINDS}, "checked": 0, "elsewhere": 0}
+    totals: dict[str, Any] = {**{kind: [] for kind in _KINDS}, "checked": 0, "elsewhere": 0}
     query: str | None = ""
     while query is not None:
         page = ask(arguments, "GET", f"/data/incomplete{query}")
-        found = {name: so_far + page[name] for name, so_far in found.items()}
+        totals = {name: so_far + page[name] for name, so_far in totals.items()}
         query = f"?after={page['next']}" if page["next"] else None
     lines = []
     for kind, heading in _KINDS.items():
-        if found[kind]:
-            lines += [heading, *map(_line, found[kind])]
-    lines.append(f"images checked: {found['checked']}; " + ", ".join(f"{kind}: {len(found[kind])}" for kind in _KINDS))
-    if found["elsewhere"]:
-        lines.append(f"not checked: {found['elsewhere']} whose data are in other zones; run this command there too")
-    show(arguments, found, *lines)
-    return int(any(found[kind] for kind in _KINDS))
+        if totals[kind]:
+            lines += [heading, *map(_line, totals[kind])]
+    lines.append(
+        f"images checked: {totals['checked']}; " + ", ".join(f"{kind}: {len(totals[kind])}" for kind in _KINDS)
+    )
+    if totals["elsewhere"]:
+        lines.append(f"not checked: {totals['elsewhere']} whose data are in other zones; run this command there too")
+    show(arguments, totals, *lines)
+    return int(any(totals[kind] for kind in _KINDS))
 
 
 def _line(row: dict[str, Any]) -> str:

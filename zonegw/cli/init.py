@@ -142,7 +142,7 @@ def add(commands: Commands) -> None:
 def _host(text: str) -> str:
     host = text.strip("[]")
     try:
-        split_address(_joined(host, INTERZONE_PORT))
+        split_address(_host_port(host, INTERZONE_PORT))
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} must be a host name or an IP address, without a port") from None
     return host
@@ -167,7 +167,7 @@ def _url(text: str) -> str:
     return text
 
 
-def _joined(host: str, port: int) -> str:
+def _host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -182,8 +182,8 @@ def _init(arguments: argparse.Namespace) -> int:
     token = sys.stdin.readline().strip() if arguments.join == "-" else arguments.join
     given = [f"{name}={value}" for name in _OPTIONS if (value := getattr(arguments, name)) is not None]
     record = hashlib.sha256(ascii([file.name, token, *given]).encode()).hexdigest().encode()
-    if file.exists() and _holds(file.parent / _RECORD, record):
-        return _unchanged(arguments, file)
+    if file.exists() and _has_content(file.parent / _RECORD, record):
+        return _report_unchanged(arguments, file)
     carried = _carried(arguments)
     try:
         invitation = fetch_invitation(token, file.parent)
@@ -191,12 +191,12 @@ def _init(arguments: argparse.Namespace) -> int:
         if not file.exists():
             raise
         if (former := _former_invitation(file, token)) is None:
-            raise _exists(file, f"and can't be compared ({error})") from None
+            raise _already_exists_error(file, f"and can't be compared ({error})") from None
         invitation = former
     values = _values(arguments, invitation, file.parent, carried)
     if file.exists():
         _require_same(file, values, invitation)
-        return _unchanged(arguments, file)
+        return _report_unchanged(arguments, file)
     files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
     files |= carried.files
     for name, content in files.items():
@@ -220,7 +220,7 @@ def _init(arguments: argparse.Namespace) -> int:
     first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
     if carried.problems:
         first = f"solve or accept the problems above, which change who may do what; then {first}"
-    said = (
+    message = (
         f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
         f"  Images API:   {'https' if 'tls_cert' in values['images'] else 'http'}://{values['images']['listen']}\n"
         f"  other zones:  {values['interzone']['advertise']}\n"
@@ -228,7 +228,7 @@ def _init(arguments: argparse.Namespace) -> int:
         f"{first}start it with: {start}"
     )
     document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
-    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
+    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), message)
 
 
 def _carried(arguments: argparse.Namespace) -> Carried:
@@ -249,15 +249,15 @@ def _preview(arguments: argparse.Namespace) -> int:
     if not arguments.from_glance:
         raise ConfigError("--dry-run needs --from-glance")
     carried = _carried(arguments)
-    said = f"{to_toml(carried.values)}\n{carried.report()}".strip()
-    return show(arguments, {"settings": carried.values} | _remarks(carried), said)
+    message = f"{to_toml(carried.values)}\n{carried.report()}".strip()
+    return show(arguments, {"settings": carried.values} | _remarks(carried), message)
 
 
-def _holds(file: Path, content: bytes) -> bool:
+def _has_content(file: Path, content: bytes) -> bool:
     return file.exists() and file.read_bytes() == content
 
 
-def _exists(file: Path, detail: str) -> ConfigError:
+def _already_exists_error(file: Path, detail: str) -> ConfigError:
     return ConfigError(f"{file} exists already, {detail}: edit it, or move it and tls away for a new gateway")
 
 
@@ -272,8 +272,8 @@ def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
     ca = file.parent / _TLS["ca"]
     if (file.parent / _RECORD).exists() or not ca.exists() or not is_of_cluster(token, ca.read_bytes()):
         return None
-    chosen = load(file)
-    return GatewayInvitation(chosen.gateway, chosen.zone, list(chosen.endpoints), ca.read_bytes(), b"", b"")
+    config = load(file)
+    return GatewayInvitation(config.gateway, config.zone, list(config.endpoints), ca.read_bytes(), b"", b"")
 
 
 def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitation) -> None:
@@ -282,25 +282,25 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
 
     `registry.endpoints` is not compared, because the registry's voters may have changed since.
     """
-    found = read_toml(file)
+    existing = read_toml(file)
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
     keys += [name for name, rows in values.items() if isinstance(rows, list)]
     keys += [f"registry.{key}" for key in values["registry"] if key != "endpoints"]
     # No option sets these, and earlier releases didn't write them.
     keys = [key for key in keys if key not in ("images.stale_reads", "images.hold_public")]
-    if other := [key for key in keys if find(found, key) != find(values, key)]:
-        raise _exists(file, f"with other values of {', '.join(other)}")
-    if not _holds(file.parent / _TLS["ca"], invitation.ca):
-        raise _exists(file, "for another cluster")
+    if other := [key for key in keys if find(existing, key) != find(values, key)]:
+        raise _already_exists_error(file, f"with other values of {', '.join(other)}")
+    if not _has_content(file.parent / _TLS["ca"], invitation.ca):
+        raise _already_exists_error(file, "for another cluster")
 
 
-def _unchanged(arguments: argparse.Namespace, file: Path) -> int:
+def _report_unchanged(arguments: argparse.Namespace, file: Path) -> int:
     check.require_valid(file)
-    chosen = load(file)
-    said = f"{file} is that of gateway {chosen.gateway} of zone {chosen.zone} already; nothing was changed"
+    config = load(file)
+    message = f"{file} is that of gateway {config.gateway} of zone {config.zone} already; nothing was changed"
     return show(
-        arguments, {"config": str(file), "gateway": chosen.gateway, "zone": chosen.zone, "changed": False}, said
+        arguments, {"config": str(file), "gateway": config.gateway, "zone": config.zone, "changed": False}, message
     )
 
 
@@ -314,16 +314,16 @@ def _values(
     if bind_error((address, 0)) is not None:
         local = "::" if ":" in address else "0.0.0.0"
         print(f"zonegw: {address} is no address of this machine, so the gateway listens on all", file=sys.stderr)
-    between = arguments.interzone_listen or (local, arguments.interzone_port or INTERZONE_PORT)
+    interzone_listen = arguments.interzone_listen or (local, arguments.interzone_port or INTERZONE_PORT)
     values: dict[str, Any] = {
         "zone": invitation.zone,
         "gateway": invitation.gateway,
         "data_dir": str(arguments.data_dir.absolute() if arguments.data_dir else _data_dir(directory)),
-        "images": {"listen": _joined(*(arguments.listen or (local, IMAGES_PORT)))},
+        "images": {"listen": _host_port(*(arguments.listen or (local, IMAGES_PORT)))},
         "registry": {"endpoints": invitation.endpoints} | ({"learn_tenants": True} if arguments.learn_tenants else {}),
         "interzone": {
-            "listen": _joined(*between),
-            "advertise": f"https://{_joined(address, arguments.interzone_port or between[1])}",
+            "listen": _host_port(*interzone_listen),
+            "advertise": f"https://{_host_port(address, arguments.interzone_port or interzone_listen[1])}",
         },
         "tls": _TLS,
         "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
@@ -339,10 +339,10 @@ def _values(
         if path := getattr(arguments, name):
             values["images"][name] = str(path.absolute())
     if arguments.monitoring_listen:
-        values["monitoring"] = {"listen": _joined(*arguments.monitoring_listen)}
+        values["monitoring"] = {"listen": _host_port(*arguments.monitoring_listen)}
     if arguments.group_raft_listen:
-        raft = _joined(*arguments.group_raft_listen)
-        api = _joined(*arguments.group_api_listen)
+        raft = _host_port(*arguments.group_raft_listen)
+        api = _host_port(*arguments.group_api_listen)
         values["group"] = {"directory": "group", "raft_listen": raft, "api_listen": api}
     if arguments.listen and is_loopback(arguments.listen[0]):
         values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]

@@ -48,7 +48,7 @@ EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 STATUS_TIMEOUT_S = 5
-_DAMAGED = (
+_CORRUPTION_ADVICE = (
     "Check the disk. If this gateway's store is corrupt, move it away: the gateway then begins with an empty one, and "
     "the writes that it had not sent to the registry are lost"
 )
@@ -123,7 +123,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"zonegw: {error}", file=sys.stderr)
         return EXIT_FAILED
     except (lmdb.Error, DamagedRow) as error:
-        print(f"zonegw: {error}. {_DAMAGED}", file=sys.stderr)
+        print(f"zonegw: {error}. {_CORRUPTION_ADVICE}", file=sys.stderr)
         return EXIT_FAILED
 
 
@@ -172,8 +172,8 @@ def _status(arguments: argparse.Namespace) -> int:
         direct = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
-        with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as answer:
-            document = json.load(answer)
+        with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
+            document = json.load(response)
         table = _status_table(document)
     except (KeyError, TypeError):
         print(f"zonegw: {endpoint} responds, but not as a gateway", file=sys.stderr)
@@ -207,14 +207,14 @@ def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
 def _status_table(document: dict[str, Any]) -> PlainTable:
     table = PlainTable(title=f"gateway {document['gateway']} of zone {document['zone']}", show_header=False)
     block = document["block"]
-    numbers_left = _with(str(document["ids_on_hand"]), "enough for", document["runway_s"])
+    numbers_left = _with_duration(str(document["ids_on_hand"]), "enough for", document["runway_s"])
     if document["ids_low"]:
         numbers_left += ", few"
     rows = {
         "state": document["state"],
         **_group_rows(document),
         "staleness": _seconds(document["staleness_s"]),
-        "pending writes": _with(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
+        "pending writes": _with_duration(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
         **_link_rows(document),
         "parked writes": str(document["parked"]),
         "records set aside": str(document.get("quarantined", "unknown")),
@@ -294,7 +294,7 @@ def _empty_start(row: zone_end.BeganEmpty | None) -> dict[str, str]:
     return {} if row is None else {"began empty": f"{moment(row['at_us'])}: {zone_end.empty_start_message(row)}"}
 
 
-def _with(value: str, label: str, seconds: float | None) -> str:
+def _with_duration(value: str, label: str, seconds: float | None) -> str:
     """Format `value` as "VALUE (LABEL DURATION)", or return it unchanged if `seconds` is None."""
     return value if seconds is None else f"{value} ({label} {_seconds(seconds)})"
 

@@ -44,8 +44,8 @@ def add(commands: Commands) -> None:
         commands, "parked", "manage parked writes: the dead-letter queue of writes that the registry refused", _EXAMPLES
     )
     add_page(add_verb(verbs, "list", "list parked writes, oldest first; works without a running gateway", _list))
-    one = add_verb(verbs, "show", "show a parked write and those that depend on it", _show)
-    one.add_argument("position", type=int, help=_POSITION)
+    showing = add_verb(verbs, "show", "show a parked write and those that depend on it", _show)
+    showing.add_argument("position", type=int, help=_POSITION)
     retry = add_verb(verbs, "retry", "put a parked write back into the queue", _retry, description=_RETRY)
     which = retry.add_mutually_exclusive_group(required=True)
     which.add_argument("position", type=int, nargs="?", help=_POSITION)
@@ -92,10 +92,10 @@ def _table(rows: list[ParkedRow]) -> PlainTable:
     for row in rows:
         write = row["write"]
         reason = f"{row['reason']['code']}: {row['reason']['message']}"
-        behind = "" if row["behind"] is None else str(row["behind"])
+        depends_on = "" if row["behind"] is None else str(row["behind"])
         operation = write["command"]["op"]
-        at = moment(row["parked_us"])
-        table.add_row(str(write["position"]), write["uuid"], operation, at, behind, reason)
+        parked_at = moment(row["parked_us"])
+        table.add_row(str(write["position"]), write["uuid"], operation, parked_at, depends_on, reason)
     return table
 
 
@@ -117,12 +117,12 @@ def _retry(arguments: argparse.Namespace) -> int:
         if arguments.new_uuid:
             raise ConfigError("--new-uuid needs a position: it can't be used with --all")
         job = ask(arguments, "POST", "/parked/retry", reason=arguments.reason)
-        return show(arguments, job, _started(job))
+        return show(arguments, job, _describe_retry_job(job))
     done = ask(arguments, "POST", f"/parked/{arguments.position}/retry", new_uuid=arguments.new_uuid)
     return show(arguments, done, f"retried: {done['retried']} writes of image {done['uuid']}")
 
 
-def _started(job: dict[str, Any]) -> str:
+def _describe_retry_job(job: dict[str, Any]) -> str:
     """Describe which writes `retry --all` has begun to retry, and which stay parked."""
     parked = dict(job["parked"])
     count = parked.pop(job["code"], 0)

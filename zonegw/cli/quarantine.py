@@ -25,13 +25,13 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, "GET", "/quarantine")
+    document = ask(arguments, "GET", "/quarantine")
     table = PlainTable("source", "record", "since", "reason", title="records that are set aside")
-    for row in found["records"]:
+    for row in document["records"]:
         table.add_row(row["source"], _name(row), moment(row["since_us"]), row["reason"])
-    hidden = found["count"] - len(found["records"])
+    hidden = document["count"] - len(document["records"])
     notes = [f"{hidden} more are not shown"] if hidden else []
-    return show(arguments, found, table, *notes)
+    return show(arguments, document, table, *notes)
 
 
 def _name(row: dict[str, Any]) -> str:

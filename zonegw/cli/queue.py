@@ -27,7 +27,7 @@ def add(commands: Commands) -> None:
     export.add(verbs)
 
 
-def _whole(least: int) -> Callable[[str], int]:
+def _integer_at_least(least: int) -> Callable[[str], int]:
     def number(text: str) -> int:
         if not (text.isascii() and text.isdecimal()) or not least <= int(text[:19]) == int(text):
             raise argparse.ArgumentTypeError(f"{text!r:.40} is not a whole number of at least {least}")
@@ -38,9 +38,11 @@ def _whole(least: int) -> Callable[[str], int]:
 
 def add_page(verb: argparse.ArgumentParser) -> None:
     """Add the pagination options `--after` and `--limit` to a command that lists writes."""
-    verb.add_argument("--after", type=_whole(0), default=0, metavar="POSITION", help="only writes after this position")
     verb.add_argument(
-        "--limit", type=_whole(1), default=ROWS_DEFAULT, help=f"at most this many; default: {ROWS_DEFAULT}"
+        "--after", type=_integer_at_least(0), default=0, metavar="POSITION", help="only writes after this position"
+    )
+    verb.add_argument(
+        "--limit", type=_integer_at_least(1), default=ROWS_DEFAULT, help=f"at most this many; default: {ROWS_DEFAULT}"
     )
 
 
@@ -50,8 +52,8 @@ def _list(arguments: argparse.Namespace) -> int:
     for write in page["pending"]:
         sequence = "" if write["sequence"] is None else str(write["sequence"])
         operation = write["command"]["op"]
-        at = moment(write["enqueued_us"])
-        table.add_row(str(write["position"]), write["uuid"], operation, at, sequence)
+        acknowledged_at = moment(write["enqueued_us"])
+        table.add_row(str(write["position"]), write["uuid"], operation, acknowledged_at, sequence)
     return show(arguments, page, table)
 
 
@@ -63,12 +65,12 @@ def _show(arguments: argparse.Namespace) -> int:
 def _stats(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "GET", "/queue/stats")
     table = PlainTable(title="write-ahead queue", show_header=False)
-    for name, value in _described(document).items():
+    for name, value in _stats_rows(document).items():
         table.add_row(name, value)
     return show(arguments, document, table)
 
 
-def _described(stats: dict[str, Any]) -> dict[str, str]:
+def _stats_rows(stats: dict[str, Any]) -> dict[str, str]:
     oldest = stats["oldest_s"]
     job = stats["retrying"]
     return {

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from zonegw.servers.preparing import Creation
 
 EXIT_SKIPPED = 5
-_DRILLED = 5
+_DRILL_COUNT_DEFAULT = 5
 _RESTORE_TIMEOUT_S = 7200
 _DRILL_TIMEOUT_S = 1800
 _EXAMPLES = """\
@@ -93,7 +93,7 @@ def add(commands: Commands) -> None:
     add("--availability-zone", metavar="NAME", help="for the new servers, if Nova serves several zones")
     add("--force", action="store_true", help="restore although the zone responds; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
-    text = f"with --drill: this many servers, picked at random; default: {_DRILLED}, or all that are named"
+    text = f"with --drill: this many servers, picked at random; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
     add("--count", type=_count, metavar="N", help=text)
     text = "with --drill: the console of a guest that has booted matches it; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)
@@ -210,10 +210,10 @@ def _backup(arguments: argparse.Namespace) -> int:
     run = BackupRun(cloud, wanted)
     with run.posting():
         run.remove_temporaries(is_last=False)
-        _work("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
+        _run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
         run.remove_temporaries(is_last=True)
         run.settle_deleted(arguments.parallel)
-    rows = [one for one in run.outcomes if wanted.is_dry or one.result not in (DONE, RECENT)]
+    rows = [outcome for outcome in run.outcomes if wanted.is_dry or outcome.result not in (DONE, RECENT)]
     status = _report(arguments, cloud, run.outcomes, rows, run.remarks())
     if not run.jobs:
         raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that the options choose")
@@ -277,8 +277,8 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
             raise RuntimeError(f"nothing was restored: {remarks[-1]}")
     default_timeout_s = _DRILL_TIMEOUT_S if arguments.drill else _RESTORE_TIMEOUT_S
     builder = Builder(cloud, arguments.timeout or default_timeout_s, arguments.availability_zone)
-    work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
-    plan, creations = _prepared(arguments, cloud, wanted, plan)
+    work = partial(_run_with_progress, parallel=arguments.parallel, per_host=arguments.parallel)
+    plan, creations = _create_networks(arguments, cloud, wanted, plan)
     outcomes = plan.outcomes
     if arguments.dry_run or arguments.networks_only:
         for outcome in outcomes:
@@ -291,9 +291,9 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
             removed += work("leftover volumes", drill.leftover_volumes())
         except ServerError as error:
             remarks.append(f"an earlier drill may have left volumes: {error}")
-        count = arguments.count or len(arguments.servers) or _DRILLED
+        count = arguments.count or len(arguments.servers) or _DRILL_COUNT_DEFAULT
         work("drills", drill.jobs(plan.items, count))
-        outcomes = removed + [one for one in outcomes if one.result != READY]
+        outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
         if len(plan.items) > count:
             remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
     else:
@@ -305,12 +305,14 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
     status = _report(arguments, cloud, outcomes, outcomes, remarks, creations)
     if status == 0 and incomplete:
         status = EXIT_SKIPPED
-    if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):
+    if all(outcome.result in (LEFT_OUT, SKIPPED) for outcome in plan.outcomes):
         raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
 
 
-def _prepared(arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan) -> tuple[Plan, list[Creation]]:
+def _create_networks(
+    arguments: argparse.Namespace, cloud: Cloud, wanted: Wanted, plan: Plan
+) -> tuple[Plan, list[Creation]]:
     """Create the missing networks and groups that the restore plan calls for, and return the plan to follow and the
     creations.
 
@@ -338,7 +340,7 @@ def _advice(wanted: Wanted, outcomes: Sequence[Outcome]) -> Iterator[str]:
         yield "for a server that would be more exposed, remove the difference, or name it with --accept-exposure"
 
 
-def _work(
+def _run_with_progress(
     what: str, jobs: Sequence[Job], parallel: int, per_host: int, record: Callable[[Outcome], None] = lambda _: None
 ) -> list[Outcome]:
     """Run the per-server jobs in parallel, and return their outcomes. Progress is shown as a bar on a terminal, and
@@ -375,38 +377,38 @@ def _report(
     """Print the result of a backup or restore, and return the exit status. `rows` appear in a table, followed by the
     reasons and notes of all `outcomes`.
     """
-    counts = Counter(one.result for one in outcomes)
+    counts = Counter(outcome.result for outcome in outcomes)
     is_dry = getattr(arguments, "dry_run", False)
     if cloud.joined:
         names = typed_values.listed(sorted(map(cloud.name_of, cloud.joined)))
         remarks = [*remarks, f"the user now has the role {arguments.role} in {names}"]
     columns: dict[str, Callable[[Outcome], str | None]] = {
-        "name": lambda one: one.name or one.server,
-        "project": lambda one: one.project,
-        "result": lambda one: one.result,
-        "age": lambda one: None if one.age_s is None else _age(one.age_s),
-        "flavor": lambda one: one.flavor,
-        "networks": lambda one: ", ".join(one.networks),
+        "name": lambda outcome: outcome.name or outcome.server,
+        "project": lambda outcome: outcome.project,
+        "result": lambda outcome: outcome.result,
+        "age": lambda outcome: None if outcome.age_s is None else _age(outcome.age_s),
+        "flavor": lambda outcome: outcome.flavor,
+        "networks": lambda outcome: ", ".join(outcome.networks),
         "volumes": _volumes,
-        "ID": lambda one: one.server,
-        "new ID": lambda one: one.new_server,
+        "ID": lambda outcome: outcome.server,
+        "new ID": lambda outcome: outcome.new_server,
     }
     columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
     table = PlainTable(*columns)
     floating = PlainTable("name", "project", "old floating IP", "new floating IP")
     lines = [": ".join(filter(None, (row.result, row.project, row.resource, row.reason))) for row in creations]
-    for one in sorted(rows, key=lambda one: (one.project, one.name)):
-        table.add_row(*(cell(one) or "" for cell in columns.values()))
-        for addresses in one.floating_ips:
-            floating.add_row(one.name, one.project, addresses["old"] or "", addresses["new"] or "not assigned")
-    for one in sorted(outcomes, key=lambda one: (one.result == FAILED, one.project, one.name)):
-        lines += [f"note: {_title(one)}: {note}" for note in one.notes]
-        if one.reason:
-            lines.append(f"{one.result}: {_title(one)}: {one.reason}")
-        if is_dry and one.retention:
-            if not one.reason:
-                lines.append(f"{one.result}: {_title(one)}")
-            lines += map(_decision, one.retention)
+    for outcome in sorted(rows, key=lambda outcome: (outcome.project, outcome.name)):
+        table.add_row(*(cell(outcome) or "" for cell in columns.values()))
+        for addresses in outcome.floating_ips:
+            floating.add_row(outcome.name, outcome.project, addresses["old"] or "", addresses["new"] or "not assigned")
+    for outcome in sorted(outcomes, key=lambda outcome: (outcome.result == FAILED, outcome.project, outcome.name)):
+        lines += [f"note: {_title(outcome)}: {note}" for note in outcome.notes]
+        if outcome.reason:
+            lines.append(f"{outcome.result}: {_title(outcome)}: {outcome.reason}")
+        if is_dry and outcome.retention:
+            if not outcome.reason:
+                lines.append(f"{outcome.result}: {_title(outcome)}")
+            lines += map(_decision, outcome.retention)
     summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
     lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
     servers = list(map(asdict, outcomes))

@@ -47,7 +47,7 @@ class _Change:
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
+class _SearchResult:
     """The result of searching for a store's image data at its new address. `is_used` means that the address holds image
     data, even if not the expected ones.
     """
@@ -69,16 +69,16 @@ def problems(config: Config, file: Path) -> list[str]:
     except UNREADABLE as error:
         mistakes.warn(f"data_dir: the stores are not checked, because the database can't be read: {error}")
         return []
-    found = {change.name: _search(config, change) for change in changes}
+    searches = {change.name: _search(config, change) for change in changes}
     # Uploads may have gone to a wrongly configured store. They must not prevent a return to the right one.
-    is_undo = history.before == addresses.configured(config) and any(there.is_used for there in found.values())
+    is_undo = history.before == addresses.configured(config) and any(search.is_used for search in searches.values())
     refusals = []
     for change in changes:
-        there = found[change.name]
-        if problem := _directory_problem(change, there):
+        search = searches[change.name]
+        if problem := _directory_problem(change, search):
             is_refused = bool(change.data) and not _awaits_new_disk(change)
-        elif problem := _data_problem(config, change, there):
-            is_unproven = history.last is None and bool(there.present or (there.error and change.old is None))
+        elif problem := _data_problem(config, change, search):
+            is_unproven = history.last is None and bool(search.present or (search.error and change.old is None))
             is_refused = not (is_undo or is_unproven or _is_known_directory(change))
         else:
             continue
@@ -90,7 +90,7 @@ def problems(config: Config, file: Path) -> list[str]:
     return refusals
 
 
-def _directory_problem(change: _Change, there: _Found) -> str | None:
+def _directory_problem(change: _Change, search: _SearchResult) -> str | None:
     """Describe why a filesystem store's new directory is wrong (files were left behind, or its ID differs), or return
     None.
 
@@ -100,7 +100,7 @@ def _directory_problem(change: _Change, there: _Found) -> str | None:
     new = change.new
     if new is None or new[0] != DIRECTORY:
         return None
-    left = sum(_has_file(old, key) for key in there.missing) if old and old[0] == DIRECTORY else 0
+    left = sum(_has_file(old, key) for key in search.missing) if old and old[0] == DIRECTORY else 0
     if old and left:
         return (
             f"the data of {_images(left)} are in {in_words(old)}, but not in {in_words(new)}. Correct the entry, or "
@@ -114,7 +114,7 @@ def _directory_problem(change: _Change, there: _Found) -> str | None:
     return None
 
 
-def _data_problem(config: Config, change: _Change, there: _Found) -> str | None:
+def _data_problem(config: Config, change: _Change, search: _SearchResult) -> str | None:
     if not change.data:
         return None
     held = f"the store has the data of {_images(len(change.data))}"
@@ -122,12 +122,12 @@ def _data_problem(config: Config, change: _Change, there: _Found) -> str | None:
         held += f" in {in_words(change.old)}"
     if change.new is None:
         return f"{held}, but this configuration lacks it. Put its entry back, under this name"
-    if there.error:
-        return f"{held}, and {in_words(change.new)} can't be read: {there.error}. Correct the entry, or try again"
-    if not there.missing or (config.group and _is_known_directory(change)):  # other gateways have the rest
+    if search.error:
+        return f"{held}, and {in_words(change.new)} can't be read: {search.error}. Correct the entry, or try again"
+    if not search.missing or (config.group and _is_known_directory(change)):  # other gateways have the rest
         return None
     return (
-        f"{held}, but {in_words(change.new)} lacks {len(there.missing)} of the {len(there.missing) + there.present} "
+        f"{held}, but {in_words(change.new)} lacks {len(search.missing)} of the {len(search.missing) + search.present} "
         "that were looked for. Correct the entry, or copy the data there"
     )
 
@@ -198,14 +198,16 @@ def _keys_by_store(rows: Txn, config: Config) -> dict[str, set[str]]:
     It omits data that are known to be lost, and Glance's data in a store that `config` assigns to another zone.
     """
     left_to_others = {entry.name for entry in config.stores} - addresses.entries(config).keys()
-    found = defaultdict(set)
+    by_store = defaultdict(set)
     for image in _held_images(rows, config.zone):
-        for at in image["locations"]:
-            is_here = at["zone"] == config.zone and at["status"] == "active" and keys.is_valid(at["key"])
-            is_left = at["store"] in left_to_others and keys.is_borrowed(at["key"])
-            if is_here and not is_left and owners.owns(rows, image, at):
-                found[at["store"]].add(at["key"])
-    return found
+        for location in image["locations"]:
+            is_here = (
+                location["zone"] == config.zone and location["status"] == "active" and keys.is_valid(location["key"])
+            )
+            is_left = location["store"] in left_to_others and keys.is_borrowed(location["key"])
+            if is_here and not is_left and owners.owns(rows, image, location):
+                by_store[location["store"]].add(location["key"])
+    return by_store
 
 
 def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
@@ -226,26 +228,26 @@ def _held_images(rows: Txn, zone: str) -> Iterator[Image]:
 # The stores.
 
 
-def _search(config: Config, change: _Change) -> _Found:
+def _search(config: Config, change: _Change) -> _SearchResult:
     if change.new is None or not change.data:
-        return _Found()
+        return _SearchResult()
     if change.new[0] == DIRECTORY:  # opening a `FilesystemStore` would remove the running uploads
         missing = [key for key in change.data if not _has_file(change.new, key)]
-        return _Found(len(change.data) - len(missing), missing, len(missing) < len(change.data))
+        return _SearchResult(len(change.data) - len(missing), missing, len(missing) < len(change.data))
     try:
         return asyncio.run(_search_remote(config, change))
     except GatewayError as error:
-        return _Found(error=str(error))
+        return _SearchResult(error=str(error))
 
 
-async def _search_remote(config: Config, change: _Change) -> _Found:
+async def _search_remote(config: Config, change: _Change) -> _SearchResult:
     store = opened(addresses.entries(config)[change.name], config.limits)
     sample = change.data[:_SAMPLE_MAX]  # keys are random
     try:
         missing = [key for key in sample if {await store.size(name) for name in _names(key)} == {None}]
         present = len(sample) - len(missing)
         is_used = bool(present) or (isinstance(store, Listing) and await _has_objects(store))
-        return _Found(present, missing, is_used)
+        return _SearchResult(present, missing, is_used)
     finally:
         await store.close()
 

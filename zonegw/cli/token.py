@@ -71,5 +71,5 @@ def _list(arguments: argparse.Namespace) -> int:
 def _revoke(arguments: argparse.Namespace) -> int:
     path = _file(arguments)
     token = auth.revoke_token(path, arguments.id)
-    said = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."
-    return show(arguments, token, said)
+    message = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."
+    return show(arguments, token, message)

@@ -26,7 +26,7 @@ def add(verbs: Commands) -> None:
 
 def _verify(arguments: argparse.Namespace) -> int:
     intact = 0
-    damaged = []
+    corrupt = []
     for document in _chosen(arguments):
         for copy in document["copies"]:
             try:
@@ -34,14 +34,14 @@ def _verify(arguments: argparse.Namespace) -> int:
                 intact += 1
             except RuntimeError as error:
                 place = {"image": document["uuid"], "store": copy["store"], "key": copy["key"]}
-                damaged.append({**place, "why": str(error)})
-    if damaged:
+                corrupt.append({**place, "why": str(error)})
+    if corrupt:
         with suppress(RuntimeError):  # A group without a leader refuses this, but the result must still be printed.
             ask(arguments, "POST", "/data/scrub")
-    problems = (f"image {copy['image']}: {copy['why']}" for copy in damaged)
-    summary = f"copies intact: {intact}, corrupt or missing: {len(damaged)}"
-    show(arguments, {"intact": intact, "damaged": damaged}, *problems, summary)
-    return 1 if damaged else 0
+    problems = (f"image {copy['image']}: {copy['why']}" for copy in corrupt)
+    summary = f"copies intact: {intact}, corrupt or missing: {len(corrupt)}"
+    show(arguments, {"intact": intact, "damaged": corrupt}, *problems, summary)
+    return 1 if corrupt else 0
 
 
 def _chosen(arguments: argparse.Namespace) -> Iterator[dict[str, Any]]:

@@ -124,7 +124,7 @@ def test_a_run_fills_its_bounds_keeps_them_and_goes_on_after_failures():
 def test_progress_is_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, capsys, terminal, shown):
     monkeypatch.setattr(command, "progress_console", lambda: Console(stderr=True, force_terminal=terminal == "1"))
     monkeypatch.setenv("TERM", "xterm")
-    command._work("backups", [Job(Outcome("id", "web", ""), lambda: None)] * 2, 1, 1)
+    command._run_with_progress("backups", [Job(Outcome("id", "web", ""), lambda: None)] * 2, 1, 1)
     assert shown in capsys.readouterr().err
 
 

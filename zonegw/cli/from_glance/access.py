@@ -58,12 +58,12 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
 
     A domain other than the default that is given only by ID is reported as left out.
     """
-    found = {}
+    settings = {}
     for key in ("user_domain", "project_domain"):
-        found[key] = value_of(f"{key}_name")
-        if value_of(f"{key}_id") not in (None, "default") and not found[key]:
+        settings[key] = value_of(f"{key}_name")
+        if value_of(f"{key}_id") not in (None, "default") and not settings[key]:
             carried.leave_out(section, f"{key}_id", f"write the domain's name as {key}")
-    return found
+    return settings
 
 
 def fixed(options: Options, carried: Carried) -> None:
@@ -86,7 +86,7 @@ def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
     and translate only the options for validating tokens.
     """
     middleware = options.section("keystone_authtoken")
-    if with_account and not _account(middleware, carried):
+    if with_account and not _translate_account(middleware, carried):
         return
     cache_s = middleware.number("token_cache_time")
     if cache_s is not None and not 1 <= cache_s <= CACHE_MAX_S:
@@ -102,14 +102,14 @@ def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
         carried.to_do.append("check that the users of Nova and Cinder have `service`, or their service tokens fail")
 
 
-def _account(middleware: Section, carried: Carried) -> bool:
+def _translate_account(middleware: Section, carried: Carried) -> bool:
     """Translate Glance's service account in Keystone, and return whether Glance has one. Raises ConfigError if it is
     incomplete.
     """
     account = middleware.options.section(middleware.text("auth_section") or "keystone_authtoken")
     if (url := account.text("auth_url")) is None:
         carried.to_do.append("Glance has no auth_url in [keystone_authtoken], so only static tokens are accepted")
-        if any(one.section == "keystone_authtoken" for one in middleware.options.assignments):
+        if any(assignment.section == "keystone_authtoken" for assignment in middleware.options.assignments):
             carried.problems.append("Glance's users can't log in: name an account in Keystone with --keystone")
         return False
     if account.text("auth_type") not in (None, "password", "v3password", "v3applicationcredential"):
@@ -154,11 +154,11 @@ def policy(options: Options, carried: Carried) -> None:
     if file:
         carried.set("policy", file=carried.file("policy.yaml", text_of(file)))
     names = [name for name in section.repeated("policy_dirs") or ["policy.d"] if name]
-    found = [_policy_path(section, "policy_dirs", name, carried) for name in names]
-    directories = [one for one in found if one and one.is_dir()]
+    paths = [_policy_path(section, "policy_dirs", name, carried) for name in names]
+    directories = [path for path in paths if path and path.is_dir()]
     for number, directory in enumerate(directories):
-        for one in files_in(directory):
-            carried.file(f"policy.d/{number:02}-{one.name}", text_of(one))
+        for path in files_in(directory):
+            carried.file(f"policy.d/{number:02}-{path.name}", text_of(path))
             carried.set("policy", dirs=["policy.d"])
     is_new = section.flag("enforce_new_defaults")
     carried.set("policy", enforce_new_defaults=is_new)
@@ -171,10 +171,10 @@ def policy(options: Options, carried: Carried) -> None:
         except ConfigError as error:
             carried.problems += error.problems
     carried.problems += [text for text in warnings if re.search("grants nothing|needs both", text)]
-    rules = defaults(enforce_new=is_new is not False) | {name: one.rule for name, one in written.items()}
+    rules = defaults(enforce_new=is_new is not False) | {name: entry.rule for name, entry in written.items()}
     if rules["add_image"] == NOBODY:
         carried.to_do.append('Glance is frozen: remove the rules with "!" from the copy of its policy')
-    _protections(options.section("DEFAULT"), rules, carried)
+    _translate_protections(options.section("DEFAULT"), rules, carried)
 
 
 def _policy_path(section: Section, option: str, name: str, carried: Carried) -> Path | None:
@@ -193,7 +193,7 @@ def _policy_path(section: Section, option: str, name: str, carried: Carried) -> 
     return None
 
 
-def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -> None:
+def _translate_protections(section: Section, rules: Mapping[str, Any], carried: Carried) -> None:
     if not (named := section.text("property_protection_file")):
         return
     if (file := section.options.files.find(named)) is None:
@@ -208,11 +208,11 @@ def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -
             if (text := operations.get(name)) is None:
                 raise ConfigError(at(file, None, f"[{pattern}] needs all of {', '.join(OPERATIONS)}"))
             roles = [role.strip() for role in text.split(",") if role.strip()]
-            found = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
-            if found is None:
+            allowed = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
+            if allowed is None:
                 reason = "a rule that is no list of roles allows no role, until you edit [[property_protections]]"
                 carried.problem(section, f"property_protection_file: {name} of [{pattern}]", reason)
-            row[name] = found or [NOBODY]
+            row[name] = allowed or [NOBODY]
     carried.values["property_protections"] = rows or [{"pattern": ".*"} | {name: [NOBODY] for name in OPERATIONS}]
 
 
@@ -246,14 +246,18 @@ def schema(options: Options, carried: Carried) -> None:
     if (file := options.files.find("schema-image.json")) is None:
         return
     try:
-        found = json.loads(text_of(file))
-        if "properties" in found:
-            properties = found["properties"]
-            required = found.get("required")
+        document = json.loads(text_of(file))
+        if "properties" in document:
+            properties = document["properties"]
+            required = document.get("required")
         else:
-            properties = found
+            properties = document
             required = []
-        own = [name for name, one in properties.items() if _demands(one) != _demands(USUAL_PROPERTIES.get(name, {}))]
+        own = [
+            name
+            for name, definition in properties.items()
+            if _constraints(definition) != _constraints(USUAL_PROPERTIES.get(name, {}))
+        ]
         demanded = sorted({*own, *(required or ())})
         more = sorted(properties.keys() - USUAL_PROPERTIES.keys())
     except (ValueError, TypeError, AttributeError):
@@ -265,7 +269,7 @@ def schema(options: Options, carried: Carried) -> None:
         carried.left_out[f"{file.name}: {', '.join(sorted({*demanded, *more}))}"] = "a gateway's schema is fixed"
 
 
-def _demands(schema: Mapping[str, Any]) -> dict[str, Any]:
+def _constraints(schema: Mapping[str, Any]) -> dict[str, Any]:
     return {"type": "string"} | {
-        key: to for key, to in schema.items() if key not in ("description", "title", "is_base")
+        key: value for key, value in schema.items() if key not in ("description", "title", "is_base")
     }

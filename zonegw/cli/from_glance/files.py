@@ -31,10 +31,10 @@ def files_in(directory: Path, suffix: str = "") -> list[Path]:
     ConfigError.
     """
     try:
-        found = sorted(one for one in directory.iterdir() if one.name.endswith(suffix) and not one.is_dir())
+        files = sorted(path for path in directory.iterdir() if path.name.endswith(suffix) and not path.is_dir())
     except OSError as error:
         raise ConfigError(f"a directory of Glance can't be read: {cause_of(error)}") from None
-    return [one for one in found if not one.name.startswith(".")]
+    return [path for path in files if not path.name.startswith(".")]
 
 
 def sections_in(file: Path, parser: configparser.RawConfigParser | None = None) -> dict[str, dict[str, str]]:
@@ -76,7 +76,7 @@ class Files:
         self._is_moved = is_tree or self._is_kolla
         if first == self.home and os.path.exists(first / _MAIN):
             first /= _MAIN
-        self._directories = [*filter(os.path.isdir, more), *(one.parent for one in reversed(more)), self.home]
+        self._directories = [*filter(os.path.isdir, more), *(path.parent for path in reversed(more)), self.home]
         places = [*self.beside("glance.conf", "glance-image-import.conf"), first, *self._conf_dirs(first), *more]
         found = []
         for place in places:
@@ -89,16 +89,16 @@ class Files:
         return [self.home / name for name in names if os.path.exists(self.home / name)]
 
     def _conf_dirs(self, main: Path) -> list[Path]:
-        by_oslo = {one.name: one for one in map(Path, cfg.find_config_dirs("glance", "glance-api"))}
-        found = []
+        by_oslo = {path.name: path for path in map(Path, cfg.find_config_dirs("glance", "glance-api"))}
+        directories = []
         for name in dict.fromkeys(("glance.conf.d", f"{_MAIN}.d", f"{main.name}.d")):
             beside = self.beside(name)
-            found += beside
+            directories += beside
             other = by_oslo.get(name)
             if not beside and other and not (self._is_moved and other.is_relative_to("/etc")):
                 self.guesses.append(f"{other} was read, as by a Glance that runs on this machine")
-                found.append(other)
-        return found
+                directories.append(other)
+        return directories
 
     def find(self, name: str) -> Path | None:
         """Return the local path of a file or directory that Glance's configuration calls `name`, or None if it is not
@@ -125,4 +125,6 @@ class Files:
         --config-dir.
         """
         beside = files_in(self.home, ".conf") if os.path.exists(self.home / _MAIN) else []
-        return [one for one in beside if one not in (*self.read, *self._found) and one.stem not in _OF_OTHER_PROGRAMS]
+        return [
+            file for file in beside if file not in (*self.read, *self._found) and file.stem not in _OF_OTHER_PROGRAMS
+        ]

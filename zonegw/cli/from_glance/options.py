@@ -95,40 +95,52 @@ class Options:
         self.files = Files(given)
         self.assignments: list[Assignment] = []
         for file in self.files.read:  # within a file, the current name overrides a deprecated one
-            self.assignments += sorted(_Parser(file).found, key=lambda one: one.option == (one.section, one.name))
-        if all(one.file.name == "glance-image-import.conf" for one in self.assignments):
+            self.assignments += sorted(
+                _Parser(file).found, key=lambda assignment: assignment.option == (assignment.section, assignment.name)
+            )
+        if all(assignment.file.name == "glance-image-import.conf" for assignment in self.assignments):
             raise ConfigError(f"{given[0]} sets no option: name the glance-api.conf that Glance runs with")
         for other, name in _OF_OTHER_PROGRAMS.items():
             for file in self.files.beside(other):
-                self.assignments += [one for one in _Parser(file).found if one.option == ("DEFAULT", name)]
+                self.assignments += [
+                    assignment for assignment in _Parser(file).found if assignment.option == ("DEFAULT", name)
+                ]
 
     def override(self, section: str, values: Mapping[str, str], file: Path) -> None:
         """Override options of `section` with values that Glance takes from another source, such as its paste file.
         `$NAME` is not substituted in them.
         """
-        self.assignments += [Assignment(section, name, to.replace("$", "$$"), file, 0) for name, to in values.items()]
+        self.assignments += [
+            Assignment(section, name, value.replace("$", "$$"), file, 0) for name, value in values.items()
+        ]
 
-    def expanded(self, one: Assignment) -> str:
+    def expanded(self, assignment: Assignment) -> str:
         """Return an assignment's value after oslo.config's substitution of `$NAME`.
 
         oslo.config is given the parsed values as defaults. If it read the files itself, it would fetch the remote
         sources in `config_source`.
         """
-        if "$" not in one.value:
-            return one.value
+        if "$" not in assignment.value:
+            return assignment.value
         conf = cfg.ConfigOpts()
         conf([], default_config_files=[], default_config_dirs=[], use_env=False)
-        latest = {other.option: other.value for other in self.assignments} | {(one.section, "asked"): one.value}
+        latest = {other.option: other.value for other in self.assignments} | {
+            (assignment.section, "asked"): assignment.value
+        }
         for (section, name), value in latest.items():
             for group in (section, None) if section == "DEFAULT" else (section,):
                 with suppress(ValueError, cfg.DuplicateOptError):  # not a valid name for a Glance option
                     conf.register_opt(cfg.StrOpt(name, default=value), group)
-        for section, name in re.findall(r"\$\{?(?:(\w+)\.)?(\w+)", re.sub(r"[$\\]\$", "", one.value)):
-            self.section(section or one.section, "DEFAULT").assignments(name)  # marks the referenced option as used
+        for section, name in re.findall(r"\$\{?(?:(\w+)\.)?(\w+)", re.sub(r"[$\\]\$", "", assignment.value)):
+            self.section(section or assignment.section, "DEFAULT").assignments(
+                name
+            )  # marks the referenced option as used
         try:
-            return str(conf[one.section]["asked"])
+            return str(conf[assignment.section]["asked"])
         except (cfg.Error, RecursionError):
-            raise one.error("refers to an option that has no value: write the value, or $$ for a dollar sign") from None
+            raise assignment.error(
+                "refers to an option that has no value: write the value, or $$ for a dollar sign"
+            ) from None
 
     def section(self, *names: str) -> "Section":
         """Return a view of the options in the sections `names`. An option that one section lacks is taken from the
@@ -149,9 +161,9 @@ class Section:
 
     def assignments(self, name: str) -> list[Assignment]:
         for section in self.names:
-            if found := [one for one in self.options.assignments if one.option == (section, name)]:
-                for one in found:
-                    one.is_used = True
+            if found := [assignment for assignment in self.options.assignments if assignment.option == (section, name)]:
+                for assignment in found:
+                    assignment.is_used = True
                 return found
         return []
 
@@ -159,15 +171,17 @@ class Section:
         """Return an option's value converted by `kind`, or None if it is unset. `wanted` describes valid values for the
         ConfigError.
         """
-        if not (found := self.assignments(name)):
+        if not (assignments := self.assignments(name)):
             return None
-        text = self.options.expanded(found[-1])
+        text = self.options.expanded(assignments[-1])
         if re.search(r"\s[#;]\s|\n\w+\s*=", text) or typed_files.odd_character(text):
-            raise found[-1].error("has a comment, an indented option or an odd character in its value: remove that")
+            raise assignments[-1].error(
+                "has a comment, an indented option or an odd character in its value: remove that"
+            )
         try:
             return kind(text)
         except ValueError:
-            raise found[-1].error(f"must be {wanted}") from None
+            raise assignments[-1].error(f"must be {wanted}") from None
 
     def text(self, name: str) -> str | None:
         """Return an option's value as a string, or None if it is unset or empty."""
@@ -180,15 +194,15 @@ class Section:
         return self.options.expanded(assignments[-1]) or None
 
     def repeated(self, name: str) -> list[str]:
-        return [self.options.expanded(one) for one in self.assignments(name)]
+        return [self.options.expanded(assignment) for assignment in self.assignments(name)]
 
     def flag(self, name: str) -> bool | None:
-        found: bool | None = self.parsed(name, types.Boolean(), "true or false")
-        return found
+        value: bool | None = self.parsed(name, types.Boolean(), "true or false")
+        return value
 
     def number(self, name: str) -> int | None:
-        found: int | None = self.parsed(name, types.Integer(), "a whole number")
-        return found
+        value: int | None = self.parsed(name, types.Integer(), "a whole number")
+        return value
 
     def items(self, name: str, kind: Callable[[str], Any] = str) -> list[Any] | None:
         """Return the items of a comma-separated option, converted by `kind`, or None if it is unset.
@@ -200,8 +214,8 @@ class Section:
             parts = (part.strip().strip("'\"") for part in re.sub(r"(?s)^\[(.*)\]$", r"\1", text).split(","))
             return [kind(part) for part in parts if part]
 
-        found: list[Any] | None = self.parsed(name, split, "a list with commas")
-        return found
+        values: list[Any] | None = self.parsed(name, split, "a list with commas")
+        return values
 
     def pairs(self, name: str) -> dict[str, str]:
         return self.parsed(name, types.Dict(), "a list of NAME:VALUE with commas") or {}

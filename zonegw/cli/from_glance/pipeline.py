@@ -35,18 +35,18 @@ def pipeline(options: Options, carried: Carried) -> None:
         if flavor:
             carried.leave_out(section, "flavor", "the paste file was not found")
         return
-    found = sections_in(file, configparser.ConfigParser(interpolation=None, strict=False))
-    parts = {name.partition(":")[2].strip(): part for name, part in found.items()}
+    sections = sections_in(file, configparser.ConfigParser(interpolation=None, strict=False))
+    parts = {name.partition(":")[2].strip(): part for name, part in sections.items()}
     top = f"glance-api-{flavor}" if flavor else "glance-api"
     if top not in parts:
         carried.problem(section, "flavor", f"{file} has no such pipeline, so Glance's middleware is unknown")
         return
     factories = []
-    for name in dict.fromkeys(_reached(top, parts, flavor or "default")):
+    for name in dict.fromkeys(_walk_components(top, parts, flavor or "default")):
         part = parts.get(name, {})
         about = f"config_file: {name}"
-        factory = next((to for key, to in part.items() if key == "use" or key.startswith("paste.")), name)
-        own = {key: to for key, to in part.items() if not re.match(r"use$|paste\.|oslo_config_", key)}
+        factory = next((value for key, value in part.items() if key == "use" or key.startswith("paste.")), name)
+        own = {key: value for key, value in part.items() if not re.match(r"use$|paste\.|oslo_config_", key)}
         factories.append(factory.lower())
         if re.search(r"keystonemiddleware\Wauth_token", factory):
             options.override("keystone_authtoken", own, file)
@@ -59,12 +59,12 @@ def pipeline(options: Options, carried: Carried) -> None:
         elif "cors" in factory.lower():
             options.override("cors", own, file)
     if not any("cors" in factory for factory in factories):
-        for one in [one for one in options.assignments if one.section == "cors"]:
-            options.assignments.remove(one)
-            carried.leave_out(options.section("cors"), one.name, "Glance's pipeline lacks the filter `cors`")
+        for assignment in [assignment for assignment in options.assignments if assignment.section == "cors"]:
+            options.assignments.remove(assignment)
+            carried.leave_out(options.section("cors"), assignment.name, "Glance's pipeline lacks the filter `cors`")
 
 
-def _reached(
+def _walk_components(
     name: str, parts: Mapping[str, Mapping[str, str]], flavor: str, above: tuple[str, ...] = ()
 ) -> Iterator[str]:
     """Yield the paste component `name`, and recursively the components to which it passes requests. `above` guards
@@ -76,4 +76,4 @@ def _reached(
     for key, value in parts.get(name, {}).items():
         if key in ("pipeline", "next", "filter-with", flavor) or key.startswith("/"):
             for inner in value.split():
-                yield from _reached(inner, parts, flavor, (*above, name))
+                yield from _walk_components(inner, parts, flavor, (*above, name))

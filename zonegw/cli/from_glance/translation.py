@@ -42,22 +42,32 @@ def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     carried = Carried()
     pipeline(options, carried)
     access.keystone(options, carried, with_account=with_keystone)
-    for part in (access.policy, access.schema, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
+    for part in (
+        access.policy,
+        access.schema,
+        stores,
+        _translate_api,
+        _translate_limits,
+        _translate_quotas,
+        _translate_imports,
+        _translate_plugins,
+        _translate_notifications,
+    ):
         part(options, carried)
-    _key_manager(options, carried, has_keystone=not with_keystone or "auth" in carried.values)
+    _translate_key_manager(options, carried, has_keystone=not with_keystone or "auth" in carried.values)
     access.fixed(options, carried)
     carried.to_do += [f"check this: {text}" for text in dict.fromkeys(options.files.guesses)]
-    carried.to_do += [f"if Glance is started with {one}, add it with --from-glance" for one in options.files.unread()]
+    carried.to_do += [f"if Glance is started with {file}, add it with --from-glance" for file in options.files.unread()]
     carried.read = options.files.read
-    unused = [one for one in options.assignments if not one.is_used]
+    unused = [assignment for assignment in options.assignments if not assignment.is_used]
     for pattern, reason in _REASONS.items():
-        for one in unused:
-            if re.match(pattern, f"{one.section}.{one.name}"):
-                carried.left_out.setdefault(f"[{one.section}] {one.name}", reason)
+        for assignment in unused:
+            if re.match(pattern, f"{assignment.section}.{assignment.name}"):
+                carried.left_out.setdefault(f"[{assignment.section}] {assignment.name}", reason)
     return carried
 
 
-def _api(options: Options, carried: Carried) -> None:
+def _translate_api(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
     cors = options.section("cors")
     shown = [main.flag("show_image_direct_url"), main.flag("show_multiple_locations")]
@@ -85,7 +95,7 @@ def _api(options: Options, carried: Carried) -> None:
         carried.set("deletion", delay_h=(main.number("scrub_time") or 0) / 3600)
 
 
-def _limits(options: Options, carried: Carried) -> None:
+def _translate_limits(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
     formats = options.section("image_format")
     for key, item in (("properties_max", "property"), ("tags_max", "tag"), ("members_max", "member")):
@@ -109,13 +119,13 @@ def _limits(options: Options, carried: Carried) -> None:
 
 def _mebibytes(text: str) -> int:
     """Convert a Glance size such as "500GB" to whole MiB, rounding up. Raises ValueError."""
-    if (found := re.fullmatch(r"(\d+)(?:([KMGT]?)B)?", text)) is None:
+    if (match := re.fullmatch(r"(\d+)(?:([KMGT]?)B)?", text)) is None:
         raise ValueError
-    size_bytes = int(found[1]) << (10 * " KMGT".index(found[2] or " "))
+    size_bytes = int(match[1]) << (10 * " KMGT".index(match[2] or " "))
     return (size_bytes + MIB - 1) // MIB
 
 
-def _quotas(options: Options, carried: Carried) -> None:
+def _translate_quotas(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
     if main.flag("use_keystone_limits"):
         limits = options.section("oslo_limit")
@@ -126,7 +136,9 @@ def _quotas(options: Options, carried: Carried) -> None:
         carried.set("quotas", image_size_total=main.parsed("user_storage_quota", _mebibytes, "like 500GB") or None)
 
 
-def _among(section: Section, option: str, known: Sequence[str], note: Callable[..., None]) -> list[str] | None:
+def _supported_items(
+    section: Section, option: str, known: Sequence[str], note: Callable[..., None]
+) -> list[str] | None:
     """Return the items of a list option that are in `known`, and report each other item through `note`. Return None if
     the option is unset.
     """
@@ -138,13 +150,13 @@ def _among(section: Section, option: str, known: Sequence[str], note: Callable[.
     return [item for item in items if item in known]
 
 
-def _imports(options: Options, carried: Carried) -> None:
+def _translate_imports(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
-    methods = _among(main, "enabled_import_methods", METHODS, carried.leave_out)
+    methods = _supported_items(main, "enabled_import_methods", METHODS, carried.leave_out)
     if main.flag("enable_image_import") is False:
         methods = []
     web = options.section("import_filtering_opts")
-    schemes = _among(web, "allowed_schemes", ("http", "https"), carried.leave_out)
+    schemes = _supported_items(web, "allowed_schemes", ("http", "https"), carried.leave_out)
     ports = web.items("allowed_ports", int)
     if not schemes and web.items("allowed_schemes"):  # an empty list would allow all
         methods = [method for method in (METHODS if methods is None else methods) if method != WEB_DOWNLOAD]
@@ -164,8 +176,10 @@ def _imports(options: Options, carried: Carried) -> None:
         carried.to_do.append("if allowed_hosts has internal hosts, add them to import.web_download.allow_internal")
 
 
-def _plugins(options: Options, carried: Carried) -> None:
-    plugins = _among(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried.problem) or ()
+def _translate_plugins(options: Options, carried: Carried) -> None:
+    plugins = (
+        _supported_items(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried.problem) or ()
+    )
     if "image_decompression" in plugins:
         carried.set("import", unpack=True)
     if "image_conversion" in plugins:
@@ -176,7 +190,7 @@ def _plugins(options: Options, carried: Carried) -> None:
         carried.set("import", inject=inject or None, inject_ignore_roles=section.items("ignore_user_roles"))
 
 
-def _key_manager(options: Options, carried: Carried, *, has_keystone: bool) -> None:
+def _translate_key_manager(options: Options, carried: Carried, *, has_keystone: bool) -> None:
     manager = options.section("key_manager")
     barbican = options.section("barbican")
     backend = manager.text("backend") or manager.text("api_class")
@@ -193,7 +207,7 @@ def _key_manager(options: Options, carried: Carried, *, has_keystone: bool) -> N
         carried.to_do.append("remove [key_manager] if Keystone's service catalogue has no Barbican")
 
 
-def _notifications(options: Options, carried: Carried) -> None:
+def _translate_notifications(options: Options, carried: Carried) -> None:
     main = options.section("DEFAULT")
     rabbit = options.section("oslo_messaging_rabbit")
     section = options.section("oslo_messaging_notifications")
@@ -235,5 +249,5 @@ def _with_ports(url: str) -> str:
     """
     scheme, _, rest = url.partition("://")
     hosts, slash, vhost = rest.partition("/")
-    entries = [one if re.search(r":\d+$", one) else f"{one}:5672" for one in hosts.split(",") if one]
+    entries = [host if re.search(r":\d+$", host) else f"{host}:5672" for host in hosts.split(",") if host]
     return f"{scheme}://{','.join(entries)}{slash}{vhost}"

@@ -52,4 +52,4 @@ def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_
         assert "corrupt or missing: 0" in guide.sh("zonegw data verify", on=GATEWAY)
         (file,) = guide.path("/var/lib/zonegw", GATEWAY).glob("data/??/*")
         file.write_bytes(b"rust")
-        assert "are damaged" in guide.sh("zonegw data verify", on=GATEWAY, status=1)
+        assert "are corrupt" in guide.sh("zonegw data verify", on=GATEWAY, status=1)

@@ -65,7 +65,7 @@ async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenth
         document = zone.gateway.status.document() | {"staleness_s": 154}
     del document["quarantined"], document["images_lacking_data"]
     rows = dict(zip(*(map(str, column.cells) for column in _status_table(document).columns), strict=True))
-    assert (rows["staleness"], rows["records set aside"]) == ("3 min", "unknown")
+    assert (rows["staleness"], rows["quarantined records"]) == ("3 min", "unknown")
 
 
 def test_a_directory_stands_for_the_configuration_in_it(tmp_path):

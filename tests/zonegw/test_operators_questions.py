@@ -106,7 +106,7 @@ async def test_data_that_changed_on_the_disk_are_found(tmp_path: Path) -> None:
         intact, empty = await zone.create_active(b"more"), await zone.create()
         assert await zonegw(tmp_path, "data", "verify") == "copies intact: 2, corrupt or missing: 0\n"
         file.write_bytes(b"rust")
-        assert "are damaged" in await zonegw(tmp_path, "data", "verify", rotten["id"], status=1)
+        assert "are corrupt" in await zonegw(tmp_path, "data", "verify", rotten["id"], status=1)
         # That has begun a scrub, which may have set the file aside by now.
         found = json.loads(await zonegw(tmp_path, "data", "verify", "--json", status=1))
         assert [(copy["image"], copy["key"]) for copy in found["damaged"]] == [(rotten["id"], file.name)]

@@ -31,7 +31,7 @@ def add(commands: Commands) -> None:
     add_verb(verbs, "list", "list images that are cached, pinned or being fetched", _list)
     for name, text in _VERBS.items():
         verb = add_verb(verbs, name, text, _change)
-        verb.add_argument("image", metavar="IMAGE", help="UUID")
+        verb.add_argument("image", metavar="IMAGE", help="the image's UUID")
         verb.set_defaults(verb=name, file=None)
         if name == "pin":
             verb.add_argument("--file", type=Path, help="take the data from this file, if they match the image's hash")

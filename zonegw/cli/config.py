@@ -75,7 +75,7 @@ def _describe_settings(config: Config) -> Iterator[str]:
 
 def _describe_quota(name: str, bound: int) -> str:
     if bound == UNBOUNDED:
-        return f"{name} has no bound"
+        return f"{name} has no limit"
     return f"{name} is {size_in_words(bound * MIB) if name in (SIZE, STAGE) else bound}"
 
 

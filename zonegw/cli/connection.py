@@ -90,7 +90,7 @@ def add_login(add: Callable[..., object]) -> None:
     `add_argument` method.
     """
     add("--os-cloud", metavar="NAME", help="a cloud in clouds.yaml; default: $OS_CLOUD, or the other OS_* variables")
-    text = "default: $OS_REGION_NAME, or the region in clouds.yaml"
+    text = "the OpenStack region; default: $OS_REGION_NAME, or the region in clouds.yaml"
     add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
     text = "the CA of OpenStack's services; default: $OS_CACERT, or the CA in clouds.yaml"
     add("--os-cacert", metavar="FILE", default=os.environ.get("OS_CACERT"), help=text)

@@ -55,10 +55,10 @@ def add(commands: Commands) -> None:
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted image whose data are retained", _undelete)
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
     remove = add_verb(verbs, "remove", "remove this zone's copy of an image", _remove, description=_REMOVE)
-    remove.add_argument("image", metavar="IMAGE", help="UUID")
+    remove.add_argument("image", metavar="IMAGE", help="the image's UUID")
     withdraw = add_verb(verbs, "withdraw", "deactivate an image in this zone only", _withdraw, description=_WITHDRAW)
-    withdraw.add_argument("image", metavar="IMAGE", help="UUID")
-    withdraw.add_argument("--undo", action="store_true", help="end the withdrawal")
+    withdraw.add_argument("image", metavar="IMAGE", help="the image's UUID")
+    withdraw.add_argument("--undo", action="store_true", help="end the withdrawal, and serve the image again")
 
 
 def _add_orphan(verbs: Commands) -> None:
@@ -67,8 +67,8 @@ def _add_orphan(verbs: Commands) -> None:
     listing = add_verb(orphan, "list", "list orphans, with the image that they belonged to, if known", _list_orphans)
     listing.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
     delete = add_verb(orphan, "delete", "delete orphans, by key or by age", _delete)
-    delete.add_argument("keys", nargs="*", metavar="KEY", help="as shown by `zonegw data orphan list`")
-    delete.add_argument("--all", action="store_true", help="all orphans that are old enough; needs --older-than")
+    delete.add_argument("keys", nargs="*", metavar="KEY", help="a data key from `zonegw data orphan list`")
+    delete.add_argument("--all", action="store_true", help="delete all orphans that are old enough; needs --older-than")
     delete.add_argument("--older-than", type=float, metavar="HOURS", help="only orphans older than this")
 
 
@@ -76,8 +76,8 @@ def _add_deleted(verbs: Commands) -> None:
     text = "manage the retained data of deleted images, and of images that a restored registry has lost"
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
     add_verb(deleted, "list", "list retained data, with why and until when they are retained", _list_deleted)
-    purge = add_verb(deleted, "purge", "remove the data now", _purge).add_mutually_exclusive_group(required=True)
-    purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID")
+    purge = add_verb(deleted, "purge", "remove retained data now", _purge).add_mutually_exclusive_group(required=True)
+    purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID of the deleted image")
     purge.add_argument(
         "--project", metavar="ID", help="all retained data of this project, except the last copies of its servers"
     )
@@ -136,7 +136,7 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
 
 def _why_retained(row: dict[str, Any]) -> str:
     if "reasons" not in row:
-        return "restart the gateway, which is of an earlier release, to see the reasons"
+        return "restart the gateway, which runs an earlier release, to see the reasons"
     if not row.get("has_data", True):
         return "only a record: the data are missing"
     period = f"retention period: {row.get('left_s', 0) / 3600:.1f} h left"
@@ -192,7 +192,7 @@ def _purge(arguments: argparse.Namespace) -> int:
 
 def _remove(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "POST", f"/data/copies/{arguments.image}/remove")
-    line = f"the copy in {', '.join(document['stores'])} is being removed; a rule that wants it makes it again"
+    line = f"the copy in {', '.join(document['stores'])} is being removed; a replication rule may create it again"
     return show(arguments, document, line)
 
 

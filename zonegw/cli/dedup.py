@@ -49,13 +49,13 @@ _GAPS_SHOWN = 20
 def add(verbs: Commands) -> None:
     text = "deduplicate the images of a data store, or undo their deduplication"
     convert = add_verb(verbs, "convert", text, _convert, description=_CONVERT)
-    convert.add_argument("store", metavar="STORE", help="its name in [[stores]]")
+    convert.add_argument("store", metavar="STORE", help="the data store's name in [[stores]]")
     text = "write a deduplicated image to a file, without a gateway"
     extract = add_verb(verbs, "extract", text, _extract, description=_EXTRACT)
     extract.add_argument(
         "image", metavar="IMAGE", nargs="?", help="the image's UUID, or the key of its data, which is faster to find"
     )
-    extract.add_argument("--output", type=Path, metavar="FILE", help="the new file")
+    extract.add_argument("--output", type=Path, metavar="FILE", help="the file to write; it must not exist")
     source = extract.add_mutually_exclusive_group(required=True)
     source.add_argument("--store", metavar="NAME", help="a data store in the configuration")
     text = "the directory of a store; repeat it for the disks of a group"
@@ -112,7 +112,7 @@ async def _pack_store(arguments: argparse.Namespace) -> AsyncIterator[PackStore]
     store = opened(entry, Limits())
     try:
         if (pack_store := PackStore.of(store)) is None:
-            raise RuntimeError(f"the images of store {arguments.store} are whole: use the tools of that service")
+            raise RuntimeError(f"store {arguments.store} has no deduplicated images: use that storage's own tools")
         yield pack_store
     finally:
         await store.close()
@@ -144,7 +144,7 @@ async def _from_store(arguments: argparse.Namespace) -> int:
     if len(lines) > _GAPS_SHOWN:
         lines[_GAPS_SHOWN:] = [f"and {len(lines) - _GAPS_SHOWN} more gaps: --json lists all"]
     lost = f"{decimal(sum(gap.end - gap.start for gap in gaps))} of {decimal(manifest.size)}"
-    show(arguments, document, *lines, f"{arguments.output} is INCOMPLETE: {lost} are lost, and zeros stand for them")
+    show(arguments, document, *lines, f"{arguments.output} is INCOMPLETE: {lost} are lost, and filled with zeros")
     return 1
 
 

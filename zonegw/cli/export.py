@@ -23,7 +23,7 @@ saved. The operator's guide shows how to upload the images in another zone.
 def add(verbs: Commands) -> None:
     text = "save pending and parked writes, and data that only this zone has"
     export = add_verb(verbs, "export", text, _export, description=_DESCRIPTION)
-    export.add_argument("directory", metavar="DIR", type=Path, help="where to write; it is created if needed")
+    export.add_argument("directory", metavar="DIR", type=Path, help="the output directory; it is created if needed")
     export.add_argument("--all", action="store_true", help="also export images whose data have a copy in another zone")
 
 
@@ -106,7 +106,7 @@ def verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
         size += len(piece)
         yield piece
     if copy["size"] not in (None, size) or copy["sha512"] not in (None, digest.hexdigest()):
-        raise RuntimeError(f"data {copy['key']} in data store {copy['store']} are damaged: size or sha512 differ")
+        raise RuntimeError(f"data {copy['key']} in data store {copy['store']} are corrupt: size or sha512 differ")
 
 
 def _write(file: Path, pieces: Iterable[bytes]) -> None:

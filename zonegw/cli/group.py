@@ -54,7 +54,7 @@ def add(commands: Commands) -> None:
     _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move))
     removing = add_verb(verbs, "remove", "remove a peer permanently, even if it is down", _remove)
     removing.add_argument("name", metavar="NAME", help="the peer's name")
-    removing.add_argument("--force", action="store_true", help="even if it has the only copy of image data")
+    removing.add_argument("--force", action="store_true", help="remove it even if it has the only copy of image data")
 
     verbs = add_noun(
         commands, "leader", "change the group's leader, which handles this zone's writes", _LEADER_EXAMPLES
@@ -121,7 +121,7 @@ def _authority(arguments: argparse.Namespace) -> int:
 
 def _group_request(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
     if configured(arguments).group is None:
-        raise ConfigError("this is a single gateway: for several, see `zonegw group init`")
+        raise ConfigError("this is a single gateway, not part of a group: to create a group, see `zonegw group init`")
     return ask(arguments, method, path, **body)
 
 
@@ -163,7 +163,7 @@ def _add(arguments: argparse.Namespace) -> int:
 
 def _move(arguments: argparse.Namespace) -> int:
     moved = _group_request(arguments, "PATCH", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
-    message = f"{arguments.name} has new addresses. Make its group.raft_listen and api_listen fit them, and restart it."
+    message = f"{arguments.name} has new addresses. Adjust its group.raft_listen and api_listen, and restart it."
     return show(arguments, moved, message)
 
 
@@ -177,7 +177,7 @@ def _remove(arguments: argparse.Namespace) -> int:
 
 def _transfer(arguments: argparse.Namespace) -> int:
     done = _group_request(arguments, "POST", "/group/transfer", to=arguments.name)
-    return show(arguments, done, f"{done['to']} leads.")
+    return show(arguments, done, f"{done['to']} is the leader now.")
 
 
 def _join(arguments: argparse.Namespace) -> int:
@@ -226,6 +226,6 @@ def _recover(arguments: argparse.Namespace) -> int:
             f"{survivor.name} has the log up to term {survivor.term}, index {survivor.index}. Other peers: {others}.\n"
             "If several gateways are left, choose the one with the highest term, then index. Writes that it lacks and "
             "that had not reached the registry are lost, and so are image data that only the others have.\n"
-            "Nothing was changed: add --yes to go on with this gateway alone."
+            "Nothing was changed: add --yes to continue with this gateway alone."
         )
     return show(arguments, document | {"dropped": survivor.doubtful, "recovered": arguments.yes}, dropped + message)

@@ -82,7 +82,9 @@ def add(commands: Commands) -> None:
         "options that are left out; repeat it for further files or directories",
     )
     init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
-    init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
+    init.add_argument(
+        "--tls-key", metavar="FILE", type=Path, help="the private key of --tls-cert, unless that file contains it"
+    )
     init.add_argument(
         "--address",
         metavar="HOST",
@@ -114,14 +116,15 @@ def add(commands: Commands) -> None:
             "--group-raft-listen",
             "listen address for Raft traffic in a group of gateways; default: the gateway is in no group",
         ),
-        ("--group-api-listen", "listen address for requests and image data within that group"),
+        ("--group-api-listen", "listen address for requests and image data within a group of gateways"),
     ):
         init.add_argument(flag, metavar="HOST:PORT", type=_listen, help=text)
     init.add_argument(
         "--data-dir",
         metavar="DIR",
         type=Path,
-        help="default: /var/lib/zonegw, or `data` beside a configuration that is not at the default path",
+        help="the gateway's data directory; default: /var/lib/zonegw, or `data` beside a configuration that is not at "
+        "the default path",
     )
     init.add_argument(
         "--keystone",
@@ -136,7 +139,9 @@ def add(commands: Commands) -> None:
         help="for a small zone: hold only public images and those of the projects that use this zone",
     )
     init.add_argument("--keystone-user", metavar="NAME", default="glance", help="the service user; default: glance")
-    init.add_argument("--keystone-project", metavar="NAME", default="service", help="its project; default: service")
+    init.add_argument(
+        "--keystone-project", metavar="NAME", default="service", help="the service user's project; default: service"
+    )
 
 
 def _host(text: str) -> str:
@@ -298,7 +303,7 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
 def _report_unchanged(arguments: argparse.Namespace, file: Path) -> int:
     check.require_valid(file)
     config = load(file)
-    message = f"{file} is that of gateway {config.gateway} of zone {config.zone} already; nothing was changed"
+    message = f"{file} already configures gateway {config.gateway} of zone {config.zone}; nothing was changed"
     return show(
         arguments, {"config": str(file), "gateway": config.gateway, "zone": config.zone, "changed": False}, message
     )
@@ -313,7 +318,10 @@ def _values(
     address = local = arguments.address or _own_address(invitation.endpoints)
     if bind_error((address, 0)) is not None:
         local = "::" if ":" in address else "0.0.0.0"
-        print(f"zonegw: {address} is no address of this machine, so the gateway listens on all", file=sys.stderr)
+        print(
+            f"zonegw: {address} is not an address of this machine, so the gateway listens on all addresses",
+            file=sys.stderr,
+        )
     interzone_listen = arguments.interzone_listen or (local, arguments.interzone_port or INTERZONE_PORT)
     values: dict[str, Any] = {
         "zone": invitation.zone,

@@ -201,7 +201,7 @@ def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
     for name in details["equal_names"][:_NAMED_MAX]:
         table.add_row("equal names", f"{name}: several public images have this name; rename all but one")
     if max(map(len, details.values())) > _NAMED_MAX:
-        table.add_row("", "--json has the others")
+        table.add_row("", "--json lists the remaining images")
 
 
 def _status_table(document: dict[str, Any]) -> PlainTable:
@@ -217,7 +217,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "pending writes": _with_duration(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
         **_link_rows(document),
         "parked writes": str(document["parked"]),
-        "records set aside": str(document.get("quarantined", "unknown")),
+        "quarantined records": str(document.get("quarantined", "unknown")),
         "image numbers left": numbers_left,
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],

@@ -19,7 +19,7 @@ from zonegw.records import ParkedRow
 
 _RETRY = (
     "Put a parked write back into the queue, with the later writes that depend on it, in order. They are sent as if "
-    "the client had just asked for them, so their values replace what other clients have set since. They never "
+    "the client had just requested them, so their values replace what other clients have set since. They never "
     "override a delete, a later deactivation or a later restriction of visibility. With --all, values that other "
     "clients have set since are kept, and the write is parked again for the reason `conflict`. --all also skips "
     "images that have newer pending writes. A create is not repeated if the registry has the image. After a lost "
@@ -29,7 +29,7 @@ _DISCARD = (
     "Delete a parked write, with the later writes that depend on it. An image whose create is parked is deleted too. "
     "Data that then belong to no image are removed, which needs --yes."
 )
-_POSITION = "as shown by `zonegw parked list`"
+_POSITION = "the write's position, from `zonegw parked list`"
 _EXAMPLES = """\
   zonegw parked list --config zonegw.toml
   zonegw parked show 4711
@@ -50,11 +50,16 @@ def add(commands: Commands) -> None:
     which = retry.add_mutually_exclusive_group(required=True)
     which.add_argument("position", type=int, nargs="?", help=_POSITION)
     which.add_argument("--all", action="store_true", help="retry all writes that were parked for --reason")
-    retry.add_argument("--reason", default="session_lost", metavar="CODE", help="for --all; default: session_lost")
+    retry.add_argument(
+        "--reason",
+        default="session_lost",
+        metavar="CODE",
+        help="with --all: the reason for which the writes were parked; default: session_lost",
+    )
     retry.add_argument("--new-uuid", action="store_true", help="give the image a new UUID")
     discard = add_verb(verbs, "discard", "delete a parked write", _discard, description=_DISCARD)
     discard.add_argument("position", type=int, help=_POSITION)
-    discard.add_argument("--yes", action="store_true", help="confirm, if image data are deleted with the write")
+    discard.add_argument("--yes", action="store_true", help="confirm that image data may be deleted with the write")
 
 
 def _list(arguments: argparse.Namespace) -> int:

@@ -20,13 +20,13 @@ _EXAMPLES = """\
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "quarantine", "inspect and retry records that the gateway could not process", _EXAMPLES)
-    add_verb(verbs, "list", "list the records and why they failed", _list)
-    add_verb(verbs, "retry", "process the records again", _retry, description=_RETRY)
+    add_verb(verbs, "list", "list the quarantined records and why they failed", _list)
+    add_verb(verbs, "retry", "process the quarantined records again", _retry, description=_RETRY)
 
 
 def _list(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "GET", "/quarantine")
-    table = PlainTable("source", "record", "since", "reason", title="records that are set aside")
+    table = PlainTable("source", "record", "since", "reason", title="quarantined records")
     for row in document["records"]:
         table.add_row(row["source"], _name(row), moment(row["since_us"]), row["reason"])
     hidden = document["count"] - len(document["records"])
@@ -42,4 +42,4 @@ def _name(row: dict[str, Any]) -> str:
 
 def _retry(arguments: argparse.Namespace) -> int:
     done = ask(arguments, "POST", "/quarantine/retry")
-    return show(arguments, done, f"retried {done['retried']} records; {done['left']} are still set aside")
+    return show(arguments, done, f"retried {done['retried']} records; {done['left']} are still quarantined")

@@ -42,7 +42,10 @@ def add_page(verb: argparse.ArgumentParser) -> None:
         "--after", type=_integer_at_least(0), default=0, metavar="POSITION", help="only writes after this position"
     )
     verb.add_argument(
-        "--limit", type=_integer_at_least(1), default=ROWS_DEFAULT, help=f"at most this many; default: {ROWS_DEFAULT}"
+        "--limit",
+        type=_integer_at_least(1),
+        default=ROWS_DEFAULT,
+        help=f"list at most this many writes; default: {ROWS_DEFAULT}",
     )
 
 

@@ -47,15 +47,21 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "server", "back up this zone's servers, or restore those of another zone", _EXAMPLES)
     add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
-    add("--volumes", action="store_true", help="also back up their Cinder volumes, boot and attached")
-    add("--tag", action="append", default=[], help="only servers with this tag; if repeated, with all")
-    text = "only servers with this metadata; if repeated, with all"
+    add("--volumes", action="store_true", help="also back up the servers' Cinder volumes, boot and attached")
+    add("--tag", action="append", default=[], help="only servers with this tag; if repeated, all tags must match")
+    text = "only servers with this metadata; if repeated, all pairs must match"
     add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
-    add("--availability-zone", metavar="NAME", help="only servers in it, if Nova serves several zones")
-    add("--exclude", action="append", default=[], metavar="SERVER", help="not this name or ID; may be repeated")
-    text = "no server with this tag, unless it is named; may be repeated. The tag zonegw-no-backup always excludes"
+    add("--availability-zone", metavar="NAME", help="only servers in this Nova availability zone")
+    add(
+        "--exclude",
+        action="append",
+        default=[],
+        metavar="SERVER",
+        help="skip the server with this name or ID; may be repeated",
+    )
+    text = "skip servers with this tag, unless named; may be repeated. The tag zonegw-no-backup always excludes"
     add("--exclude-tag", action="extend", type=lambda tags: tags.split(","), default=[], metavar="TAG", help=text)
-    text = "backups of different types rotate apart; default: scheduled"
+    text = "a label for the backups; each type is rotated separately; default: scheduled"
     add("--type", default="scheduled", type=_word, metavar="WORD", help=text)
     text = f"keep each server's last N backups of this type; default: {KEPT}, unless another keep option is given"
     add("--keep", "--keep-last", default=0, type=_count, metavar="N", help=text)
@@ -64,11 +70,11 @@ def add(commands: Commands) -> None:
         add(f"--keep-{option}", default=0, type=_count, metavar="N", help=text)
     text = "delete the backups of this type once their server has been deleted for so long, like 30d; default: never"
     add("--expire-deleted", type=_expiry, metavar="AGE", help=text)
-    text = "a server whose last backup of this type is younger gets none; default: 12h"
+    text = "skip a server whose last backup of this type is younger than AGE; default: 12h"
     add("--min-age", default="12h", type=_duration, metavar="AGE", help=text)
-    add("--per-host", default=2, type=_count, metavar="N", help="backups at once on one host; default: 2")
-    add("--timeout", default="6h", type=_timeout, metavar="TIME", help="for one server; default: 6h")
-    add("--deadline", default="20h", type=_timeout, metavar="TIME", help="for all servers; default: 20h")
+    add("--per-host", default=2, type=_count, metavar="N", help="concurrent backups per compute host; default: 2")
+    add("--timeout", default="6h", type=_timeout, metavar="TIME", help="time limit for one server; default: 6h")
+    add("--deadline", default="20h", type=_timeout, metavar="TIME", help="time limit for all servers; default: 20h")
     add("--dry-run", action="store_true", help="only show what would be backed up, kept and deleted, and why")
 
     add = _verb(verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore)
@@ -86,18 +92,25 @@ def add(commands: Commands) -> None:
     add("--floating-ips", action="store_true", help="assign a floating IP for each old one, and list both")
     text = "restore the chosen servers even if their networks or security groups here allow more than before"
     add("--accept-exposure", action="store_true", help=text)
-    add("--flavor", metavar="NAME", help="for servers that no backup describes; default: the smallest that fits")
-    add("--network", metavar="NAME", help="for servers that no backup describes; default: none")
-    text = "its backups of other projects' servers count for those; may be repeated. The login's project always does"
+    add(
+        "--flavor",
+        metavar="NAME",
+        help="flavor for servers whose backups have no description; default: the smallest that fits",
+    )
+    add("--network", metavar="NAME", help="network for servers whose backups have no description; default: none")
+    text = (
+        "trust this project's backups of other projects' servers; may be repeated. The login's project is always "
+        "trusted"
+    )
     add("--admin-project", action="append", default=[], metavar="PROJECT", help=text)
-    add("--availability-zone", metavar="NAME", help="for the new servers, if Nova serves several zones")
-    add("--force", action="store_true", help="restore although the zone responds; its servers may then run twice")
+    add("--availability-zone", metavar="NAME", help="the Nova availability zone for the new servers")
+    add("--force", action="store_true", help="restore even if the source zone is alive; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
-    text = f"with --drill: this many servers, picked at random; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
+    text = f"with --drill: boot this many servers, picked at random; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
     add("--count", type=_count, metavar="N", help=text)
-    text = "with --drill: the console of a guest that has booted matches it; '' trusts Nova's ACTIVE; default: login:"
+    text = "with --drill: console text that proves a boot; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)
-    add("--timeout", type=_timeout, metavar="TIME", help="for one server; default: 2h, in a drill 30m")
+    add("--timeout", type=_timeout, metavar="TIME", help="time limit for one server; default: 2h, in a drill 30m")
 
 
 def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
@@ -109,11 +122,15 @@ def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespa
     parser.set_defaults(run=run)
     login = parser.add_argument_group("login").add_argument
     add_login(login)
-    login("--role", default="member", help="the user is given it in each project in which it acts; default: member")
+    login(
+        "--role",
+        default="member",
+        help="the role that the user is granted in each project in which it acts; default: member",
+    )
     add = parser.add_argument
-    add("servers", nargs="*", metavar="SERVER", help="name or ID; default: all")
-    add("--project", action="append", default=[], help="only its servers, by name or ID; may be repeated")
-    add("--parallel", default=16, type=_count, metavar="N", help="servers at once; default: 16")
+    add("servers", nargs="*", metavar="SERVER", help="a server's name or ID; default: all servers")
+    add("--project", action="append", default=[], help="only the servers of this project (name or ID); may be repeated")
+    add("--parallel", default=16, type=_count, metavar="N", help="servers to process concurrently; default: 16")
     add("--json", action="store_true", help="print one JSON document")
     return add
 
@@ -155,7 +172,7 @@ def _expiry(text: str) -> int:
 
 def _timeout(text: str) -> int:
     if not (seconds := _duration(text)):
-        raise argparse.ArgumentTypeError("0 would wait for no server: give a time like 30m or 1d")
+        raise argparse.ArgumentTypeError("the time limit must not be 0: give a time like 30m or 1d")
     return seconds
 
 
@@ -216,7 +233,7 @@ def _backup(arguments: argparse.Namespace) -> int:
     rows = [outcome for outcome in run.outcomes if wanted.is_dry or outcome.result not in (DONE, RECENT)]
     status = _report(arguments, cloud, run.outcomes, rows, run.remarks())
     if not run.jobs:
-        raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that the options choose")
+        raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that matches the options")
     return 1 if run.problems or run.findings.has_failed else status
 
 
@@ -295,7 +312,7 @@ def _plan_and_restore(arguments: argparse.Namespace, cloud: Cloud, wanted: Wante
         work("drills", drill.jobs(plan.items, count))
         outcomes = removed + [outcome for outcome in outcomes if outcome.result != READY]
         if len(plan.items) > count:
-            remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
+            remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; raise --count to try more")
     else:
         work("servers", Restore(builder).jobs(plan.items + plan.existing))
     remarks += _advice(wanted, outcomes)
@@ -362,7 +379,7 @@ def _run_with_progress(
                 if not console.is_terminal:
                     print(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}", file=sys.stderr, flush=True)
         except KeyboardInterrupt:
-            raise RuntimeError("interrupted: Nova goes on with what was begun; repeat the command to finish") from None
+            raise RuntimeError("interrupted: Nova continues the started work; repeat the command to finish") from None
     return [job.outcome for job in jobs]
 
 

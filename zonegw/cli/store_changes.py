@@ -128,7 +128,7 @@ def _data_problem(config: Config, change: _Change, search: _SearchResult) -> str
         return None
     return (
         f"{held}, but {in_words(change.new)} lacks {len(search.missing)} of the {len(search.missing) + search.present} "
-        "that were looked for. Correct the entry, or copy the data there"
+        "objects that were checked. Correct the entry, or copy the data there"
     )
 
 

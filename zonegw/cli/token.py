@@ -24,7 +24,9 @@ def add(commands: Commands) -> None:
     create = add_verb(verbs, "create", "create a token and print it; the file keeps only its digest", _create)
     create.add_argument("--user", required=True, help="the user that the token identifies")
     create.add_argument("--project", required=True, help="project ID; with Keystone, `openstack project show` has it")
-    create.add_argument("--role", action="append", dest="roles", help="can be repeated; default: member")
+    create.add_argument(
+        "--role", action="append", dest="roles", help="a role of the user; can be repeated; default: member"
+    )
     create.add_argument("--name", help="a label that identifies the token in `zonegw token list`")
     create.add_argument("--days", type=_days, help="days until the token expires; default: valid until it is revoked")
     listing = add_verb(verbs, "list", "show the tokens with their IDs", _list)

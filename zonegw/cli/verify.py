@@ -21,7 +21,7 @@ image lost` lists the image. The retained copies of deleted images are not read:
 
 def add(verbs: Commands) -> None:
     verify = add_verb(verbs, "verify", "compare image data with their sha512", _verify, description=_DESCRIPTION)
-    verify.add_argument("image", metavar="IMAGE", nargs="?", type=UUID, help="a UUID; default: all images")
+    verify.add_argument("image", metavar="IMAGE", nargs="?", type=UUID, help="an image's UUID; default: all images")
 
 
 def _verify(arguments: argparse.Namespace) -> int:

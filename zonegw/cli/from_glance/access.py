@@ -30,7 +30,7 @@ _FIXED = {
     "DEFAULT.allow_additional_image_properties": (_TRUE, "any property is allowed: use [[property_protections]]"),
     "DEFAULT.enable_v2_api": (_TRUE, "a gateway always serves the Images API v2"),
     "DEFAULT.image_location_quota": (r"-?[1-9]\d*", 'clients can add locations: set policy.add_image_location = "!"'),
-    "DEFAULT.ca_file": ("", "a gateway asks clients for no certificate: let a proxy do that"),
+    "DEFAULT.ca_file": ("", "a gateway doesn't check client certificates: let a proxy do that"),
     "DEFAULT.config_source": ("", "options from this source were not read: name a file with them by --from-glance"),
     "image_format.vmdk_allowed_types": (
         r"streamOptimized\s*,\s*monolithicSparse|monolithicSparse\s*,\s*streamOptimized",
@@ -38,7 +38,7 @@ _FIXED = {
     ),
     "oslo_policy.enforce_scope": (_TRUE, "a gateway refuses tokens of a domain or the system: use those of a project"),
     "keystone_authtoken.enforce_token_bind": ("permissive|disabled", "a gateway doesn't check the binding of tokens"),
-    "keystone_authtoken.certfile": ("", "a gateway shows Keystone no certificate: let it log in without one"),
+    "keystone_authtoken.certfile": ("", "a gateway sends Keystone no certificate: let it log in without one"),
     "keystone_authtoken.service_token_roles_required": (
         _TRUE,
         "a service token counts only with one of service_token_roles: give one to the users of Nova and Cinder",
@@ -99,7 +99,7 @@ def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
         service_token_roles=middleware.items("service_token_roles"),
     )
     if middleware.flag("service_token_roles_required") is None:
-        carried.to_do.append("check that the users of Nova and Cinder have `service`, or their service tokens fail")
+        carried.to_do.append("check that the users of Nova and Cinder have the role `service`, for service tokens")
 
 
 def _translate_account(middleware: Section, carried: Carried) -> bool:
@@ -189,7 +189,7 @@ def _policy_path(section: Section, option: str, name: str, carried: Carried) -> 
     if (files.home / name).parent != files.home or os.path.islink(files.home / name):
         carried.problem(section, option, f"{MISSING}, so its rules are lost: if Glance has it, copy it there")
     elif section.repeated(option):
-        carried.leave_out(section, option, "the file does not exist, so the default rules hold")
+        carried.leave_out(section, option, "the file does not exist, so the default rules apply")
     return None
 
 
@@ -197,7 +197,7 @@ def _translate_protections(section: Section, rules: Mapping[str, Any], carried: 
     if not (named := section.text("property_protection_file")):
         return
     if (file := section.options.files.find(named)) is None:
-        carried.problem(section, "property_protection_file", f"{MISSING}, so no role has any property: copy it there")
+        carried.problem(section, "property_protection_file", f"{MISSING}, so no role can use properties: copy it there")
     by_policy = section.text("property_protection_rule_format") == "policies"
     rows = []
     sections = sections_in(file) if file else {}
@@ -210,7 +210,7 @@ def _translate_protections(section: Section, rules: Mapping[str, Any], carried: 
             roles = [role.strip() for role in text.split(",") if role.strip()]
             allowed = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
             if allowed is None:
-                reason = "a rule that is no list of roles allows no role, until you edit [[property_protections]]"
+                reason = "a rule that is not a list of roles allows no role, until you edit [[property_protections]]"
                 carried.problem(section, f"property_protection_file: {name} of [{pattern}]", reason)
             row[name] = allowed or [NOBODY]
     carried.values["property_protections"] = rows or [{"pattern": ".*"} | {name: [NOBODY] for name in OPERATIONS}]
@@ -264,7 +264,7 @@ def schema(options: Options, carried: Carried) -> None:
         raise ConfigError(at(file, None, "this is not JSON with a schema for each property")) from None
     if demanded:
         remedy = "restrict who sets them with [[property_protections]]"
-        carried.problems.append(f"{file}: a gateway doesn't check its demands on {', '.join(demanded)}: {remedy}")
+        carried.problems.append(f"{file}: a gateway doesn't check its rules for {', '.join(demanded)}: {remedy}")
     if demanded or more:
         carried.left_out[f"{file.name}: {', '.join(sorted({*demanded, *more}))}"] = "a gateway's schema is fixed"
 

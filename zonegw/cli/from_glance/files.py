@@ -117,7 +117,7 @@ class Files:
         if found := next(filter(os.path.exists, places), None):
             self._found.add(found)
             if found not in exact:
-                self.guesses.append(f"{found} was taken for {name}")
+                self.guesses.append(f"{found} was used in place of {name}")
         return found
 
     def unread(self) -> list[Path]:

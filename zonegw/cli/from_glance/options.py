@@ -78,7 +78,7 @@ class _Parser(iniparser.BaseParser):
     def assignment(self, key: str, value: list[str]) -> None:
         line = self.lineno - len(value)
         if not self._section:
-            raise ConfigError(at(self._file, line, "an option stands before the first [SECTION]"))
+            raise ConfigError(at(self._file, line, "an option appears before the first [SECTION]"))
         self.found.append(Assignment(self._section, key, "\n".join(value), self._file, line))
 
 
@@ -214,8 +214,8 @@ class Section:
             parts = (part.strip().strip("'\"") for part in re.sub(r"(?s)^\[(.*)\]$", r"\1", text).split(","))
             return [kind(part) for part in parts if part]
 
-        values: list[Any] | None = self.parsed(name, split, "a list with commas")
+        values: list[Any] | None = self.parsed(name, split, "a comma-separated list")
         return values
 
     def pairs(self, name: str) -> dict[str, str]:
-        return self.parsed(name, types.Dict(), "a list of NAME:VALUE with commas") or {}
+        return self.parsed(name, types.Dict(), "a comma-separated list of NAME:VALUE") or {}

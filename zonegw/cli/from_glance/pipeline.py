@@ -53,9 +53,9 @@ def pipeline(options: Options, carried: Carried) -> None:
         elif re.search(r"keystonemiddleware\Waudit", factory):
             carried.leave_out(section, about, "a gateway sends no CADF events")
         elif "UnauthenticatedContext" in factory:
-            carried.problem(section, about, "Glance takes every client for an administrator; a gateway needs tokens")
+            carried.problem(section, about, "Glance treats every client as an administrator; a gateway needs tokens")
         elif not (_USUAL.search(factory) or "pipeline" in part):
-            carried.problem(section, about, "a gateway runs no middleware: if this one restricts, use a proxy for it")
+            carried.problem(section, about, "a gateway runs no middleware: if it restricts access, use a proxy")
         elif "cors" in factory.lower():
             options.override("cors", own, file)
     if not any("cors" in factory for factory in factories):

@@ -197,7 +197,11 @@ def _translate_key_manager(options: Options, carried: Carried, *, has_keystone: 
     if backend is None and not any(option.section in ("barbican", "key_manager") for option in options.assignments):
         return
     if "barbican" not in (backend or "barbican").lower() or not has_keystone:
-        carried.problem(manager, "backend", "signatures go unchecked and keys stay: use Barbican with Keystone")
+        carried.problem(
+            manager,
+            "backend",
+            "signatures go unchecked and encryption keys are not deleted: use Barbican with Keystone",
+        )
         return
     url = barbican.text("barbican_endpoint")
     carried.set("key_manager", url=url, ca_file=carried.copy("barbican-ca.pem", barbican, "verify_ssl_path"))

@@ -113,7 +113,7 @@ def parse_task(body: Any) -> tuple[str, dict[str, Any]]:
     """Parse the body of an import task into the data's URL and the new image's attributes. Raises BadRequest."""
     match body:
         case {"type": "import", "input": {"import_from": str(uri), "image_properties": dict(described), **rest}}:
-            defaults = {"container_format": "bare"}
+            defaults: dict[str, Any] = {"container_format": "bare"}
             if disk_format := rest.get("import_from_format"):
                 defaults["disk_format"] = disk_format
             return uri, defaults | described

@@ -95,9 +95,9 @@ def add(commands: Commands) -> None:
     add(
         "--flavor",
         metavar="NAME",
-        help="flavor for servers whose backups have no description; default: the smallest that fits",
+        help="flavor for servers that no backup describes; default: the smallest that fits",
     )
-    add("--network", metavar="NAME", help="network for servers whose backups have no description; default: none")
+    add("--network", metavar="NAME", help="network for servers that no backup describes; default: none")
     text = (
         "trust this project's backups of other projects' servers; may be repeated. The login's project is always "
         "trusted"
@@ -106,7 +106,7 @@ def add(commands: Commands) -> None:
     add("--availability-zone", metavar="NAME", help="the Nova availability zone for the new servers")
     add("--force", action="store_true", help="restore even if the source zone is alive; its servers may then run twice")
     add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
-    text = f"with --drill: boot this many servers, picked at random; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
+    text = f"with --drill: boot this many random servers; default: {_DRILL_COUNT_DEFAULT}, or all that are named"
     add("--count", type=_count, metavar="N", help=text)
     text = "with --drill: console text that proves a boot; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)

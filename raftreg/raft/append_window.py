@@ -1,7 +1,7 @@
-"""The unacknowledged entries of each peer: a peer that lags gets the log in bounded pieces.
+"""Limits the unacknowledged entries per peer, so that a lagging peer receives the log in bounded batches.
 
 Without a bound, a leader writes all entries that a peer lacks to its link at once. Above the link's limit the link
-breaks. Below it the peer applies all of them in one tick, in which it answers no message until its links time out.
+breaks. Below it the peer applies all of them in one tick, in which it responds to nothing until its links time out.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from raftreg.storage.records import LogEntry
 
 
 class AppendWindow:
-    """Bytes of entries that were sent and not acknowledged, by peer."""
+    """Counts, per peer, the bytes of log entries that the leader has sent and the peer has not acknowledged."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -20,7 +20,9 @@ class AppendWindow:
         self._bytes: dict[str, int] = defaultdict(int)
 
     def cut(self, peer: str, entries: list[LogEntry]) -> list[LogEntry]:
-        """The first entries, as many as there is room for, but at least one: the size of an entry has its own limit."""
+        """Return the leading entries that fit into the peer's window. The first entry is always included, because the
+        size of an entry has its own limit.
+        """
         room = self._bytes_max - self._bytes[peer]
         for count, entry in enumerate(entries):
             room -= len(entry.command)
@@ -37,13 +39,13 @@ class AppendWindow:
         return self._bytes[peer] >= self._bytes_max
 
     def answered(self, peer: str, index: int) -> None:
-        """A peer has acknowledged the log up to `index`."""
+        """Remove the batches up to log index `index` from the window of a peer that has acknowledged them."""
         under_way = self._under_way[peer]
         while under_way and under_way[0][0] <= index:
             self._bytes[peer] -= under_way.popleft()[1]
 
     def forget(self, peer: str) -> None:
-        """The entries under way are lost, or are sent again."""
+        """Empty a peer's window, because its entries in flight are lost or will be sent again."""
         self._under_way.pop(peer, None)
         self._bytes.pop(peer, None)
 

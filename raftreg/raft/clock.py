@@ -1,4 +1,4 @@
-"""The clocks of all consensus code, in seconds. A simulation replaces both."""
+"""The two monotonic clocks that all consensus code reads, in seconds. A simulation replaces both."""
 
 from __future__ import annotations
 
@@ -16,17 +16,19 @@ _clock: Callable[[], float] = _machine_clock
 
 
 def now() -> float:
-    """Seconds since an arbitrary moment, for timeouts."""
+    """Return the monotonic time in seconds, for timeouts."""
     return time.clock_gettime(time.CLOCK_MONOTONIC_RAW) if _clock is _machine_clock else _clock()
 
 
 def age_now() -> float:
-    """Seconds since another arbitrary moment, for the age of the state; see `raftreg.service.age_clock`."""
+    """Return the time in seconds for measuring staleness. Its origin differs from that of `now`; see
+    `raftreg.service.age_clock`.
+    """
     return _machine_age() if _clock is _machine_clock else _clock()
 
 
 def use_clock(clock: Callable[[], float]) -> Callable[[], float]:
-    """Read this clock from now on, for simulations. Returns the one in use before."""
+    """Make `now` and `age_now` read `clock`, for simulations. Return the previous clock."""
     global _clock
     before = _clock
     _clock = clock

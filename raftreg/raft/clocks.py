@@ -1,11 +1,10 @@
-"""The wall clocks of the voters, compared over their links.
+"""Measures the skew between the wall clocks of the voters.
 
-Every peer asks the linked voters for their time, when a link opens and once a second after that. What it learns is
-right to half of the round trip, which is the `error_s` of a measurement. A clock is wrong when the clocks of a majority
-of the voters agree with each other and not with it.
+Every peer requests the time of each connected voter when the link opens, and then once a second. A measurement is
+accurate to half of the round-trip time (`error_s`). A clock is wrong when the clocks of a majority of the voters agree
+with each other and not with it.
 
-A voter asks another one for its time before it asks for its vote, on the same link, so a new leader knows the clocks of
-a majority.
+A candidate requests a voter's time before its vote, on the same link, so a new leader knows the clocks of a majority.
 """
 
 from __future__ import annotations
@@ -21,22 +20,25 @@ from raftreg.raft.messages import ClockQuestion, ClockReply
 from raftreg.raft.status import Status
 
 _ASK_PERIOD_S = 1.0
-# A measurement is replaced by a less exact one after this time; clocks drift by a few milliseconds in it. Of a voter
-# that is away it counts as long.
+# After this time a less accurate measurement may replace an older one; clocks drift by a few milliseconds meanwhile.
 _KEPT_S = 60.0
+# How long the last measurement of an unreachable voter stays valid.
 _AWAY_KEPT_S = 3600.0
 
 
 class Skew(NamedTuple):
-    """How far the clock of a voter is ahead of this peer's, in seconds; below 0: behind."""
+    """The seconds by which a clock is ahead of a reference clock (negative if behind), with the measurement error."""
 
     ahead_s: float
     error_s: float
 
 
 class _Measured(NamedTuple):
-    """What the other clock showed when the monotonic clock of this peer showed 0: a step of our own clock is no skew
-    of the other one's."""
+    """One measurement of another voter's wall clock.
+
+    `at_zero_s` is that clock's reading when our monotonic clock showed 0, so a step of our own wall clock is not
+    mistaken for a step of the other.
+    """
 
     at_zero_s: float
     error_s: float
@@ -44,7 +46,10 @@ class _Measured(NamedTuple):
 
 
 class Clocks:
-    """`tick` runs in every tick. `wall_us` is this peer's clock, in microseconds since 1970."""
+    """Compares this peer's wall clock with the voters' clocks and finds the wrong ones.
+
+    Call `tick` regularly. `wall_us` returns this peer's time in microseconds since 1970.
+    """
 
     def __init__(self, status: Status, mailbox: Mailbox, wall_us: Callable[[], int]) -> None:
         self._status = status
@@ -64,7 +69,9 @@ class Clocks:
                 self.ask(voter)
 
     def ask(self, voter: str) -> None:
-        """Ask for the time of a linked voter. The answer is lost if that voter's own link is not open yet."""
+        """Request the wall-clock time of a connected voter. The response is lost if the voter's link to this peer is
+        not open yet.
+        """
         self._mailbox.say_now(voter, ClockQuestion(type="clock", asked_at=now()))
 
     def _on_question(self, peer: str, message: ClockQuestion) -> None:
@@ -89,7 +96,7 @@ class Clocks:
     # -- results --------------------------------------------------------------------------------------------------
 
     def skews(self) -> dict[str, Skew]:
-        """The clocks of the other voters, as far as they are known."""
+        """Return the skew of each other voter's clock against this peer's, where a valid measurement exists."""
         at = now()
         wall_s = self._wall_us() / 1e6
         return {
@@ -99,7 +106,10 @@ class Clocks:
         }
 
     def majority(self) -> Skew | None:
-        """The clocks of the majority that agrees best. None: too few are known, or none agrees within the bound."""
+        """Return the median skew, against this peer's clock, of the majority of voters whose clocks agree best.
+
+        Return None if too few clocks are known, or if no majority agrees within `CLOCK_SKEW_MAX_S`.
+        """
         known = sorted(self._known())
         majority = self._status.majority
         groups = [known[first : first + majority] for first in range(len(known) - majority + 1)]
@@ -112,7 +122,7 @@ class Clocks:
         return Skew(statistics.median(skew.ahead_s for skew in best), error_s)
 
     def middle_s(self) -> float | None:
-        """The median of the known clocks, compared with this peer's. None: too few are known."""
+        """Return the median skew of the voters' clocks against this peer's, or None if no majority of them is known."""
         known = self._known()
         return statistics.median(skew.ahead_s for skew in known) if len(known) >= self._status.majority else None
 
@@ -124,18 +134,23 @@ class Clocks:
         return {name: Skew(0.0, 0.0)} if name in self._status.voters else {}
 
     def disagree(self) -> bool:
-        """Whether the clocks of a majority are known, and no majority agrees."""
+        """Return whether the clocks of a majority of the voters are known, but no majority agrees on the time."""
         return len(self._known()) >= self._status.majority and self.majority() is None
 
     def correction_s(self) -> float | None:
-        """What must be added to this peer's clock; 0 when it is right within the bound, None without a majority."""
+        """Return the seconds to add to this peer's clock to get the majority's time.
+
+        Return 0 if the clock is within the allowed skew, and None if no majority is known to agree.
+        """
         majority = self.majority()
         if majority is None:
             return None
         return majority.ahead_s if _differ(majority, Skew(0.0, 0.0)) else 0.0
 
     def wrong(self) -> dict[str, Skew]:
-        """The voters whose clock differs from the majority's, this one included, with how far they are ahead of it."""
+        """Return the voters whose clocks differ too much from the majority's time, with their skew against it. The
+        result may include this peer.
+        """
         majority = self.majority()
         if majority is None:
             return {}

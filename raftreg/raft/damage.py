@@ -1,9 +1,12 @@
-"""What is known to be wrong with the data of this peer, and its orderly end: it transfers leadership, marks its store
-as damaged and stops. A marked store is refused at every later start, until `raftreg rejoin` has replaced it.
+"""Stops a peer in an orderly way when its data are corrupt.
 
-The last good copies never stop. The leader lets a damaged voter stop only while the remaining voters (without those
-that are suspected or stopping themselves) are a majority of all voters, connected, and hold the log. Until then there
-is an alarm, and the damaged voter goes on. Observers are not part of a quorum, so they may stop at any time.
+The peer marks its store as corrupt, transfers leadership and stops. A marked store is refused at every later start,
+until `raftreg rejoin` has replaced it.
+
+The last good copies never stop. The leader lets a corrupt voter stop only while the remaining voters (without those
+that are suspected or stopping themselves) are a majority of all voters, are connected, and hold the log. Until then
+there is an alarm, and the corrupt voter keeps running. Observers are not part of a quorum, so they may stop at any
+time.
 """
 
 from __future__ import annotations
@@ -18,14 +21,15 @@ from raftreg.raft.status import Status
 
 logger = logging.getLogger(__name__)
 
-_ASK_PERIOD_S = 1.0  # between requests to stop; links and logs, which decide about it, change meanwhile
+# Interval between requests for permission to stop. The decision depends on links and logs, which change meanwhile.
+_ASK_PERIOD_S = 1.0
 
 
 class Damage:
-    """`report` says that this peer's own data are damaged; `tick` runs in every tick, before its commit.
+    """Tracks known corruption, and stops this peer if it is corrupt and the cluster can spare it.
 
-    `end_process(reason)` ends the process without releasing anything of the tick. A damaged leader tries to transfer
-    leadership for at most `transfer_max_s`.
+    Call `tick` in every Raft tick, before the disk commit. `end_process(reason)` ends the process without sending the
+    tick's messages. A corrupt leader tries to transfer leadership for at most `transfer_max_s`.
     """
 
     def __init__(
@@ -50,33 +54,37 @@ class Damage:
 
     @property
     def stopping(self) -> bool:
-        """Whether this peer is about to end; it accepts no proposals and serves no reads."""
+        """Whether this peer is about to stop because of corruption. It then accepts no proposals and serves no
+        reads.
+        """
         return self._stopping_since is not None
 
     def errors(self) -> list[str]:
-        """One sentence for everything that is known to be wrong, here and, on a leader, with other peers."""
+        """Return one message each for this peer's corruption, for every alarm and, on a leader, for every peer that has
+        reported corruption.
+        """
         own = [f"{self.found}; it stops when the others can spare it, then run {self._rejoin}"] if self.found else []
         return [*own, *self._alarms.values(), *(f"peer {peer}: {why}" for peer, why in self._reported.items())]
 
     def report(self, reason: str) -> None:
-        """This peer's own data are damaged, for certain."""
+        """Record that this peer's own data are certainly corrupt. Only the first reason is kept."""
         if self.found is None:
             self.found = reason
             logger.critical("the data of this peer are damaged: %s", reason)
 
     def raise_alarm(self, name: str, sentence: str) -> None:
-        """Show something that is wrong with an unknown peer, until `clear_alarm`."""
+        """List a problem in `errors` until `clear_alarm`. Use it when it is unknown which peer is corrupt."""
         self._alarms[name] = sentence
 
     def clear_alarm(self, name: str) -> None:
         self._alarms.pop(name, None)
 
     def suspect(self, peers: Iterable[str]) -> None:
-        """Voters whose state differs from a majority: until they have stopped, no other voter stops relying on them."""
+        """Set the peers whose state differs from the majority's. `may_stop` does not count them as good copies."""
         self._suspects = frozenset(peers)
 
     def forget(self, peer: str) -> None:
-        """A peer is linked again, maybe with another disk."""
+        """Drop the corruption records of a peer that has reconnected, since it may have a new disk."""
         self._stopping_peers.discard(peer)
         self._reported.pop(peer, None)
         self._suspects -= {peer}
@@ -87,7 +95,7 @@ class Damage:
         self._suspects = frozenset()
         self._ask_at = float("-inf")
 
-    # -- the end --------------------------------------------------------------------------------------------------
+    # -- stopping -------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
         if self.found is None:
@@ -110,7 +118,9 @@ class Damage:
             self._mailbox.say(status.leader, report)
 
     def may_stop(self, peer: str, index: int) -> bool:
-        """Whether the group can spare a peer that has applied up to `index`. Only a leader knows."""
+        """Return whether a majority of healthy voters holds the log up to `index` without `peer`, so that `peer` may
+        stop. A peer that does not vote always may. Call it only on the leader.
+        """
         status = self._status
         if peer != status.name and not status.is_voter(peer):
             return True
@@ -120,7 +130,9 @@ class Damage:
         return len(good) + own > (len(status.others) + 1) // 2
 
     def _stop(self, reason: str) -> None:
-        """Mark the store with this tick's commit; the process ends in a later tick, when its messages have left."""
+        """Mark the store as corrupt with this tick's commit. The process ends in a later tick, after this tick's
+        messages have been sent.
+        """
         logger.critical("this peer stops for good; replace its disk or its data with %s: %s", self._rejoin, reason)
         self._status.store.put_damage(reason)
         self._stopping_since = now()

@@ -1,11 +1,11 @@
-"""Digests of the state, compared between all peers on a schedule: a peer that differs from a majority is damaged.
+"""Compares the state digests of all peers periodically. A peer that differs from the majority is corrupt.
 
-Every peer notes the digest at each log index that is a multiple of `digest_every_entries`; that costs an integer test
-per entry. Once per period the leader names an index that it has noted, or the one that it has applied. The others reply
-with their digest at that index, now or when they reach it. The leader sends all replies to all peers, and each decides
-for itself:
+Every peer records its digest at each log index that is a multiple of `digest_every_entries`; that costs one integer
+comparison per entry. Once per period the leader picks a recorded index, or its applied index. The others reply with
+their digest at that index, at once or when they reach it. The leader sends the voters' replies to all peers, and each
+decides for itself:
 
-- a digest that a majority of *all* voters shares is right; a peer with another one is damaged (`raftreg.raft.damage`);
+- a digest that a majority of *all* voters shares is right; a peer with another one is corrupt (`raftreg.raft.damage`);
 - different digests without such a majority raise an alarm, and no peer stops;
 - recovering voters and observers are compared, but never part of the majority.
 """
@@ -36,7 +36,9 @@ NEVER = -1
 
 
 class Pass(Protocol):
-    """One run through all rows of the state in bounded steps. `findings` are sentences about damage."""
+    """One scrub pass, which checks all rows of the state in bounded steps. `findings` describes the corruption
+    found.
+    """
 
     watch: RowWatch
     rows: int
@@ -63,7 +65,9 @@ class StateChecks:
 
 
 def majority_digest(digests: Mapping[str, str], voters: int) -> str | None:
-    """The digest that more than half of all `voters` have replied, those without a reply included."""
+    """Return the digest that more than half of the voters have reported, or None. `voters` is the number of all voters,
+    including those that have not replied.
+    """
     for digest, count in Counter(digests.values()).items():
         if count * 2 > voters:
             return digest
@@ -72,7 +76,9 @@ def majority_digest(digests: Mapping[str, str], voters: int) -> str | None:
 
 @dataclass
 class _Checkpoint:
-    """The replies to a leader for one index. `counting` are those of voters that do not recover."""
+    """The digests that a leader has collected for one log index, by peer. Only those in `counting`, from voters that
+    are not recovering, count towards the majority.
+    """
 
     index: int
     counting: dict[str, str]
@@ -83,7 +89,7 @@ class _Checkpoint:
 
 @dataclass(frozen=True)
 class _Question:
-    """A leader waits for the digest at an index."""
+    """A leader's pending request for this peer's digest at a log index."""
 
     leader: str
     index: int
@@ -91,7 +97,10 @@ class _Question:
 
 
 class DigestStatus(TypedDict):
-    """`compared_age_s`: seconds since this peer last agreed with a majority; None: never since its start."""
+    """The results of this peer's digest comparisons, for status output.
+
+    `compared_age_s` is the time since it last agreed with a majority, or None if it has not since its start.
+    """
 
     mismatches: int
     compared_index: int
@@ -99,8 +108,8 @@ class DigestStatus(TypedDict):
 
 
 class Digests:
-    """Notes digests, replies to the leader, and as leader compares. With `checks` None, for a state without a digest,
-    it does nothing.
+    """Records this peer's state digests and compares them with those of the other peers. It does nothing if `checks` is
+    None.
 
     `note_at` is the next index whose digest is due; the caller that applies this entry then calls `note`.
     """
@@ -138,10 +147,12 @@ class Digests:
         mailbox.register("digest_verdict", self._on_verdict)
         status.core.on_role_change(self._reset)
 
-    # -- noting ---------------------------------------------------------------------------------------------------
+    # -- recording ------------------------------------------------------------------------------------------------
 
     def note(self, index: int) -> None:
-        """Entry `index` has just been applied, and nothing after it."""
+        """Record the state's digest for `index`, and send it to the leader if requested. `index` must be the last
+        applied entry.
+        """
         self._plan(index)
         if (digest := self.now()) is None:
             return
@@ -157,7 +168,9 @@ class Digests:
             self.note_at = min([(applied // self._every + 1) * self._every, *self._wanted])
 
     def want(self, index: int) -> None:
-        """Note the digest at this index too, unless a later one is applied."""
+        """Arrange to record the digest at an additional log index, unless a later entry is already applied or too many
+        such requests wait.
+        """
         applied = self._status.applied
         if self._checks is None or index in self._noted:
             return
@@ -168,11 +181,11 @@ class Digests:
             self._plan(applied)
 
     def noted(self) -> dict[int, str]:
-        """The noted digests by index, in order of the index."""
+        """Return the recorded digests by log index, in ascending order."""
         return dict(sorted(self._noted.items()))
 
     def now(self) -> str | None:
-        """The digest of the applied state."""
+        """Return the digest of the applied state, or None if it has no digest."""
         return None if self._checks is None else self._checks.digest(self._status.store.view())
 
     @property
@@ -214,12 +227,16 @@ class Digests:
             self._mailbox.say(peer, question)
 
     def _due_index(self) -> int:
-        """The last multiple, which the others have noted too; while little is written, the applied index."""
+        """Return the log index at which to compare next: the last multiple of `digest_every_entries`, which the others
+        have recorded too. If that is already compared or was not recorded here, return the applied index.
+        """
         due = self._status.applied // self._every * self._every
         return due if due in self._noted and due > self.compared_index else self._status.applied
 
     def _conclude(self) -> None:
-        """The period of a checkpoint is over: compare the replies that have arrived."""
+        """End the current comparison when its period is over: announce the digests received, if a majority agrees or if
+        they differ.
+        """
         checkpoint = self._checkpoint
         if checkpoint is None or checkpoint.announced:
             return
@@ -229,7 +246,7 @@ class Digests:
 
     @property
     def _voters(self) -> int:
-        """How many voters there are."""
+        """The number of voters."""
         return len(self._status.voters)
 
     # -- messages -------------------------------------------------------------------------------------------------
@@ -240,7 +257,7 @@ class Digests:
         return (peer, term, version) == (self._status.leader, self._status.term, self.version)
 
     def _on_wanted(self, peer: str, message: DigestWanted) -> None:
-        """The leader compares at an index: reply now, or when it is applied."""
+        """Handle the leader's request for the digest at a log index: reply now, or once that entry is applied."""
         if not self._is_from_leader(peer, message):
             return
         self._question = _Question(peer, message["index"], message["term"])
@@ -272,7 +289,7 @@ class Digests:
         self._examine(checkpoint)
 
     def _counts(self, peer: str) -> bool:
-        """Whether a peer's digest may be part of the majority."""
+        """Return whether a peer's digest counts towards the majority."""
         return self._status.is_voter(peer) and peer not in self._status.recovering_peers
 
     def _examine(self, checkpoint: _Checkpoint) -> None:
@@ -305,7 +322,7 @@ class Digests:
             self.mismatches += self._status.name not in checkpoint.deviating
 
     def _on_verdict(self, peer: str, message: DigestVerdict) -> None:
-        """The replies that the leader has received; this peer compares them with its own digest."""
+        """Compare this peer's digest with the voters' digests that the leader has collected."""
         digests = message["digests"]
         if not all(isinstance(digest, str) for digest in digests.values()):
             logger.warning("malformed digests from %s ignored", peer)
@@ -331,7 +348,7 @@ class Digests:
             self._damage.clear_alarm(_ALARM)
             self.compared_index, self._compared_at = max(index, self.compared_index), now()
 
-    # -- figures --------------------------------------------------------------------------------------------------
+    # -- status ---------------------------------------------------------------------------------------------------
 
     def status(self) -> DigestStatus:
         return {

@@ -1,17 +1,17 @@
-"""Pre-vote and terms.
+"""Adds the pre-vote and further election rules to pysyncobj.
 
-Before it stands for election, a voter asks whether it could win. A voter that was cut off therefore deposes no leader
-when it returns.
+Before it stands for election, a voter asks whether it could win. A partitioned voter therefore deposes no leader when
+it reconnects.
 
-When the leader's machine refuses connections, its process has ended, and nobody waits for the timeout. The voters
+When the leader's machine refuses connections, its process has ended, and no voter waits for the timeout. The voters
 stand one after the other, in the order of their names. A pre-vote still needs a majority that has lost the leader too.
 
-A voter whose clock is wrong leaves it to the others to stand, for some election timeouts. It stands after that, since
-the others may lack entries or votes. The dates that it writes as a leader are those of the majority's clocks
-(`raftreg.peer.registry_time`).
+A voter whose clock is wrong does not stand for several election timeouts. It stands after that, since the others may
+lack entries or votes. As a leader, it takes its timestamps from the majority's clocks (`raftreg.peer.registry_time`).
 
-A peer in a lower term is told the current one. pysyncobj ignores messages of lower terms without an answer: a peer with
-a longer log and a lower term, or a leader whose follower has a higher term, would never be heard again.
+A peer in a lower term is sent the current term, because pysyncobj ignores messages of lower terms without a response.
+Otherwise a peer with a longer log and a lower term, or a leader whose follower has a higher term, would be ignored
+forever.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ _WRONG_CLOCK_WAITS = 5  # election timeouts: the others need one or two
 
 
 class Elections:
-    """`seek_votes` runs in every tick, before pysyncobj's own, which then stands for election if it may."""
+    """Runs the pre-vote, which decides whether pysyncobj may start an election.
+
+    Unless the node leads, call `seek_votes` in every tick, before pysyncobj's own tick.
+    """
 
     def __init__(self, status: Status, mailbox: Mailbox, voters: VoterSet, clocks: Clocks, pace: Pace) -> None:
         self._status = status
@@ -44,14 +47,16 @@ class Elections:
         self._term = 0
         self._may_stand = False
         self.lacks_pre_vote = False
-        """Forbids a candidacy in this tick. The timeout may end between `seek_votes` and pysyncobj's own check."""
+        """Whether a candidacy is forbidden in this tick. It is needed because the election timeout may expire between
+        `seek_votes` and pysyncobj's own check.
+        """
         mailbox.register("pre_vote", self._on_pre_vote)
         mailbox.register("pre_vote_granted", self._on_pre_vote_granted)
         mailbox.register("term", self._on_term)
         mailbox.register("busy", self._on_busy)
 
     def seek_votes(self) -> None:
-        """Ask for pre-votes when no leader was heard for an election timeout."""
+        """Request pre-votes if the election timeout has expired and this voter may stand for election."""
         status = self._status
         core = self._status.core
         may_stand = self._may_stand
@@ -83,7 +88,9 @@ class Elections:
         self._status.core.set_election_deadline(now() + timeout_s)
 
     def _on_busy(self, peer: str, message: Busy) -> None:
-        """A pulse postpones timeouts as a heartbeat or its answer does, if both agree on term and leader."""
+        """Handle the keepalive of a busy peer (`raftreg.links.pulse`). If both peers agree on term and leader, it
+        postpones timeouts as a heartbeat or its acknowledgement does.
+        """
         status = self._status
         self._pace.heard_pulse()
         if (message["term"], message["leader"]) != (status.term, status.core.leader):
@@ -95,25 +102,27 @@ class Elections:
             status.core.set_heard_from(peer, now())
 
     def process_ended(self, peer: str) -> None:
-        """Nothing listens at the address of this peer any more. If it led, ask for pre-votes soon."""
+        """Bring the next pre-vote forward if `peer`, whose address now refuses connections, was the leader."""
         status = self._status
         core = self._status.core
         if status.leader != peer:
             return
         status.leader_ended()
         before = sum(voter < status.name for voter in status.connected)
-        # The first waits for half a turn, in which the others notice it too.
+        # The first voter waits for half of `candidacy_s`, so that the others notice the leader's end too.
         core.set_election_deadline(min(core.election_deadline, now() + (before + 0.5) * self._pace.candidacy_s))
 
     def _leaves_it_to_others(self) -> bool:
-        """Whether the clock of this voter is wrong, or differs from the only others that are known yet."""
+        """Return whether this voter should let others stand first, because its clock is wrong or the known clocks
+        disagree. It waits for at most `_WRONG_CLOCK_WAITS` election timeouts.
+        """
         leaderless_s = min(self._status.leader_silence_s, now() - self._began_at)
         if leaderless_s >= _WRONG_CLOCK_WAITS * self._pace.election_max_s:
             return False
         return bool(self._clocks.correction_s()) or self._clocks.disagree()
 
     def _on_pre_vote(self, peer: str, message: PreVote) -> None:
-        """Grant it to a voter that could win; to none while a leader is heard."""
+        """Grant a pre-vote if this voter could vote for the requester and has not heard from a leader recently."""
         status = self._status
         if message["term"] <= status.term:
             self.tell_term(peer)
@@ -126,7 +135,7 @@ class Elections:
             self._mailbox.say(peer, PreVoteGranted(type="pre_vote_granted", term=message["term"]))
 
     def _on_pre_vote_granted(self, peer: str, message: PreVoteGranted) -> None:
-        """With a majority, the next tick of pysyncobj stands for election."""
+        """Count a granted pre-vote. With a majority, let pysyncobj's next tick start the election."""
         status = self._status
         if status.is_leader or status.recovering or not message["term"] == self._term == status.term + 1:
             return
@@ -138,7 +147,7 @@ class Elections:
             status.core.set_election_deadline(0)
 
     def tell_term(self, peer: str) -> None:
-        """Tell a peer in a lower term the current one."""
+        """Send the current term to a peer that is in a lower term."""
         self._mailbox.say(peer, CurrentTerm(type="term", term=self._status.term))
 
     def _on_term(self, _peer: str, message: CurrentTerm) -> None:

@@ -1,4 +1,4 @@
-"""The only module that knows pysyncobj: its Raft algorithm with our journal, snapshots and transport.
+"""The adapter that runs pysyncobj's Raft algorithm with our journal, snapshots and transport.
 
 pysyncobj has no interface for such parts, so this module patches attributes of its module and of its class; those
 places are marked SEAM. Its source is pinned by hash, and the private names that are used are asserted.
@@ -59,17 +59,21 @@ engine.monotonicTime = now  # SEAM: pysyncobj reads the clock of all consensus c
 
 
 def regular_entry(payload: bytes) -> bytes:
-    """A log entry as the core stores one that carries a command of ours."""
+    """Return the bytes of a log entry for `payload`, prefixed with pysyncobj's type byte for regular commands."""
     return _REGULAR + payload
 
 
 def payload_of(command: bytes) -> bytes | None:
-    """What `regular_entry` was given; None for the other entries, which pysyncobj would unpickle."""
+    """Return the payload of an entry that `regular_entry` made. Return None for other entry types, which pysyncobj
+    itself would unpickle.
+    """
     return command[1:] if command[:1] == _REGULAR else None
 
 
 class _Peer(str, Node):  # type: ignore[misc]
-    """A peer as pysyncobj's key. Its own class is hashed and compared in Python, a hundred times for each write."""
+    """A peer's name that also serves as a pysyncobj `Node`. It is a `str` for speed: `Node` is hashed and compared in
+    Python, a hundred times per write.
+    """
 
     id = property(str.__str__)
 
@@ -105,7 +109,7 @@ def assert_engine() -> None:
 
 
 class Core(SyncObj):  # type: ignore[misc]
-    """The Raft algorithm of one voter or, with `name` None, of one observer: it neither votes nor stands for election.
+    """The Raft algorithm of one voter, or of one observer if `name` is None. An observer takes no part in elections.
 
     `others` are the other voters, or all of them for an observer. `apply(index, payload)` is called for every committed
     entry, in order; the payload is None for an entry without a command. `members(index, command)` is
@@ -178,7 +182,7 @@ class Core(SyncObj):  # type: ignore[misc]
             onStateChanged=self._role_changed,
         )
 
-    # -- what pysyncobj calls -------------------------------------------------------------------------------------
+    # -- called by pysyncobj --------------------------------------------------------------------------------------
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> Any:
         if command[:1] == MEMBERS:
@@ -186,20 +190,21 @@ class Core(SyncObj):  # type: ignore[misc]
         return self._apply(self.raftLastApplied + 1, payload_of(command))
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        # After True, a leader would send its commit index at once. `tick` leaves that to the next one.
+        # Always return False: on True, a leader would send its commit index at once. `tick` defers that to a later
+        # tick.
         acknowledges_first = self._journal.dirty and len(self._journal[-1].command) <= SMALL_ENTRY_BYTES
         if self.is_leader or not acknowledges_first:  # else see `apply_committed`
             super()._SyncObj__applyLogEntries()
         return False
 
     def _SyncObj__connectedToAnyone(self) -> bool:
-        # pysyncobj asks this right before it stands for election.
+        # pysyncobj calls this right before it stands for election.
         return self._may_stand() and bool(super()._SyncObj__connectedToAnyone())
 
     def _checkCommandsToApply(self) -> None:
         if self.is_leader:
             self._take_entries()
-        if self._queued:  # pysyncobj would find out by an exception
+        if self._queued:  # pysyncobj detects an empty queue only by catching an exception
             super()._checkCommandsToApply()
 
     def _role_changed(self, _old: int, new: int) -> None:
@@ -214,7 +219,7 @@ class Core(SyncObj):  # type: ignore[misc]
         self._role_listeners.append(listener)
 
     def connect(self, send: Send) -> None:
-        """`send(peer, message)` takes every message that pysyncobj sends; False: it is not sent."""
+        """Route pysyncobj's outgoing messages to `send(peer, message)`, which returns False if it drops the message."""
         self._port.connect(send)
 
     def deliver(self, peer: str, message: Any) -> None:
@@ -231,12 +236,12 @@ class Core(SyncObj):  # type: ignore[misc]
         self._port._onReadonlyNodeConnected(_node(peer))
 
     def observer_disconnected(self, peer: str) -> None:
-        """From now on an acknowledgement of this observer would raise KeyError."""
+        """Remove an observer from pysyncobj. Delivering its acknowledgements afterwards would raise KeyError."""
         self._port._onReadonlyNodeDisconnected(_node(peer))
-        self.private("lastResponseTime").pop(_node(peer), None)  # the only thing that pysyncobj keeps of it
+        self.private("lastResponseTime").pop(_node(peer), None)  # pysyncobj leaves this entry behind
 
     def set_others(self, voters: Iterable[str]) -> None:
-        """Count these voters, beside this node, from now on."""
+        """Replace the set of other voters that pysyncobj replicates to and counts in a quorum."""
         before = self.private("otherNodes")
         after = set(map(_node, voters))
         for node in after - before:
@@ -257,7 +262,7 @@ class Core(SyncObj):  # type: ignore[misc]
         getattr(self, _PRIVATE + name)(*args)
 
     def keep_pace(self, pace: Pace) -> None:
-        """Use these timeouts from now on."""
+        """Copy the current election and leader timeouts from `pace` into pysyncobj's configuration."""
         self.conf.raftMinTimeout, self.conf.raftMaxTimeout = pace.election_min_s, pace.election_max_s
         self.conf.leaderFallbackTimeout = pace.leader_fallback_s
 
@@ -283,11 +288,15 @@ class Core(SyncObj):  # type: ignore[misc]
 
     @property
     def commit_index(self) -> int:
-        """pysyncobj's own commit index may step back while a message is handled; the applied index never does."""
+        """The commit index, but at least the applied index: pysyncobj's own value may decrease while it handles a
+        message.
+        """
         return max(self._SyncObj__raftCommitIndex, self._SyncObj__raftLastApplied)
 
     def resume(self, applied: int) -> None:
-        """Call right after construction: the state has applied up to this index, so no entry is applied twice."""
+        """Set the applied index to that of the stored state, so that no entry is applied twice. Call it right after
+        construction.
+        """
         self.set_private("raftLastApplied", applied)
         self.set_private("raftCommitIndex", max(self.raftCommitIndex, applied))
 
@@ -296,7 +305,7 @@ class Core(SyncObj):  # type: ignore[misc]
         return float(self.private("raftElectionDeadline"))
 
     def set_election_deadline(self, deadline: float) -> None:
-        """When this voter stands for election unless it hears of a leader first; 0: with the next tick."""
+        """Set the time at which the election timeout expires. With 0 it expires in the next tick."""
         self.set_private("raftElectionDeadline", deadline)
 
     @property
@@ -312,16 +321,16 @@ class Core(SyncObj):  # type: ignore[misc]
         return self._journal.last_index
 
     def entry(self, index: int) -> LogEntry | None:
-        """The entry at a log index, or None when the log does not hold it."""
+        """Return the entry at a log index, or None if the log does not hold it."""
         return self._journal.entry(index)
 
     def adopt_term(self, term: int) -> None:
-        """Follow in a higher term, with the vote of that term not given yet."""
+        """Become a follower in a higher term, without a vote cast in that term."""
         self._call_private("setCurrentTerm", term, None)
         self.step_down()
 
     def vote_for(self, name: str) -> None:
-        """Give the vote of the current term to its known leader."""
+        """Record a vote for `name` in the current term. `name` must be the known leader of that term."""
         self._call_private("setCurrentTerm", self.raftCurrentTerm, name)
 
     def step_down(self) -> None:
@@ -341,13 +350,13 @@ class Core(SyncObj):  # type: ignore[misc]
         return int(self.private("raftMatchIndex").get(_node(peer), 0))
 
     def forget_match(self, peer: str) -> None:
-        """A voter may have lost what it acknowledged to this leader; none of it counts any more."""
+        """Reset a voter's match index to 0, because it may have lost entries that it acknowledged to this leader."""
         node = _node(peer)
         if node in self.private("raftMatchIndex"):
             self.private("raftMatchIndex")[node] = 0
 
     def heard_from(self, peer: str) -> float:
-        """When a voter last answered this leader, for the leader's check of its quorum."""
+        """Return the time of a voter's last response, by which the leader checks that it still has a quorum."""
         return float(self.private("lastResponseTime").get(_node(peer), 0.0))
 
     def set_heard_from(self, peer: str, at: float) -> None:
@@ -361,9 +370,10 @@ class Core(SyncObj):  # type: ignore[misc]
         self.private("connectedNodes").add(_node(peer))
 
     def tick(self) -> bool:
-        """Run pysyncobj. True if a leader's next tick has to send a new commit index.
+        """Run one tick of pysyncobj. Return whether a leader's next tick has to send a new commit index.
 
-        Clients get their answers before that. Under load the index leaves with new entries, and needs no message.
+        Clients get their responses before that. Under load the index is sent with new entries and needs no extra
+        message.
         """
         applied = self._SyncObj__raftLastApplied
         sends_at = self._SyncObj__newAppendEntriesTime
@@ -376,12 +386,15 @@ class Core(SyncObj):  # type: ignore[misc]
         return False
 
     def apply_committed(self) -> None:
-        """A follower's `tick` applies nothing while a small entry waits for its disk: the leader should get the
-        acknowledgement first. Call this after it was sent."""
+        """Apply the committed entries. A follower calls this after it has sent its acknowledgement.
+
+        A follower's `tick` applies nothing while a small entry is not yet on disk, so that the leader gets the
+        acknowledgement sooner.
+        """
         super()._SyncObj__applyLogEntries()
 
     def sends_at(self) -> float:
-        """After this time a leader's tick sends append_entries, also without new entries."""
+        """Return the time after which a leader's tick sends append_entries, even without new entries."""
         return self._SyncObj__newAppendEntriesTime
 
     def send_soon(self) -> None:
@@ -389,8 +402,9 @@ class Core(SyncObj):  # type: ignore[misc]
         self._SyncObj__newAppendEntriesTime = 0
 
     def queue(self, entry: bytes, applied: Callable[[Any], None]) -> None:
-        """Append one entry, with its first byte, to the log soon; `applied(result)` when it was applied in the term in
-        which it was appended."""
+        """Queue an entry, including its type byte, for appending to the log. `applied(result)` is called if the entry
+        is applied with the term in which it was appended.
+        """
 
         def done(result: Any, error: int) -> None:
             if error == FAIL_REASON.SUCCESS:
@@ -400,8 +414,9 @@ class Core(SyncObj):  # type: ignore[misc]
         self.private("commandsQueue").put_nowait((entry, done))
 
     def transfer_leadership(self, to: str | None = None) -> bool:
-        """Ask a voter, by default the one with the longest log, to stand at once; False when it lacks part of the
-        log."""
+        """Request that a voter, by default the one with the longest log, stands for election at once. Return False if
+        pysyncobj refuses, for example because that voter lacks part of the log.
+        """
         outcome: list[int] = []
         self.transferLeadership(
             None if to is None else _node(to), callback=lambda _result, error: outcome.append(error)
@@ -416,7 +431,9 @@ class _NoPoller:
 
 @contextmanager
 def _replaced_parts(journal: Journal, snapshots: Snapshots) -> Iterator[None]:
-    """SEAM: while pysyncobj is constructed, its module has our journal and snapshots in place of its own."""
+    """Patch pysyncobj's module so that a `SyncObj` constructed in this context uses our journal and snapshots
+    (SEAM).
+    """
     replaced = {
         "createJournal": lambda _file: journal,
         "Serializer": lambda *_: snapshots,
@@ -433,7 +450,9 @@ def _replaced_parts(journal: Journal, snapshots: Snapshots) -> Iterator[None]:
 
 
 class _FalseAlarms(logging.Filter):
-    """pysyncobj warns of every overlap that it truncates; with tentative truncation nothing is lost by it."""
+    """Suppresses pysyncobj's warning about truncating applied entries. Our journal truncates only tentatively, so those
+    entries are not lost.
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
         return "truncating already-applied" not in record.getMessage()

@@ -24,8 +24,9 @@ _UNACKNOWLEDGED_BYTES_MAX = 4 * MIB
 # Bounds the memory for a peer that never acknowledges.
 _UNACKNOWLEDGED_MESSAGES_MAX = 4096
 SLOW_MESSAGE_BYTES = 32 * KIB
-"""Entries or snapshot rows in one message on a slow link, before compression. A broken link loses the incomplete
-message, and this size takes a few seconds on the slowest link."""
+"""The size of the entries or snapshot rows in one message on a slow link, before compression. A broken link loses the
+incomplete message, and this size takes a few seconds on the slowest link.
+"""
 
 
 class _Sent(NamedTuple):
@@ -35,7 +36,10 @@ class _Sent(NamedTuple):
 
 
 class Flow:
-    """The append_entries that one peer has not acknowledged. It acknowledges each, in order, and echoes its round."""
+    """Flow control for one peer: tracks its unacknowledged append_entries and decides when it may get the next.
+
+    The peer acknowledges each message in order and echoes its round, the number of the leader's tick that sent it.
+    """
 
     def __init__(self, heartbeat_s: float) -> None:
         self._slow_s = _MESSAGES_PER_DELAY * heartbeat_s
@@ -44,14 +48,14 @@ class Flow:
         self.is_slow = False
         """Whether the latest acknowledgement was late."""
         self.repaired_in = 0
-        """The round in which the leader last reacted to a mismatch of the logs, by going back or with a chunk."""
+        """The round in which the leader last reacted to a log mismatch, by rewinding or by sending a snapshot chunk."""
 
     def record_sent(self, round_number: int, message: AppendEntries) -> None:
         self._unacknowledged.append(_Sent(round_number, now(), self._sent_bytes))
         self._sent_bytes += sum(len(entry.command) for entry in message.get("entries", ()))
 
     def record_acknowledged(self, round_number: int) -> None:
-        """Remove the first message of this round, and all messages of earlier rounds."""
+        """Record an acknowledgement: drop the first message of its round and all earlier ones, and update `is_slow`."""
         while self._unacknowledged and self._unacknowledged[0].round <= round_number:
             sent = self._unacknowledged.popleft()
             if sent.round == round_number:
@@ -59,7 +63,9 @@ class Flow:
                 return
 
     def is_due(self) -> bool:
-        """Whether the peer may get a message now. Chunks don't wait for this, nor do a voter's entries."""
+        """Return whether the peer may be sent a message now. Snapshot chunks and entries for a voter are sent
+        regardless.
+        """
         if not self._unacknowledged:
             return True
         oldest = self._unacknowledged[0]

@@ -1,18 +1,18 @@
-"""What a declared voter does on an empty disk: found a cluster, take its place in one, or recover.
+"""Decides whether a voter with static membership and an empty disk bootstraps a cluster, joins one, or recovers.
 
-An empty disk can't tell a new cluster from one in which it has forgotten its votes. So it gets a random **disk ID**,
-neither votes nor links, and asks the other voters of its list. Each answers that it is `Empty` too, or with the
-`Standing` of its store.
+An empty disk can't distinguish a new cluster from one in which it has forgotten its votes. So it gets a random **disk
+ID**, neither votes nor opens Raft links, and queries the other configured voters. Each responds that it is `Empty` too,
+or with the `Standing` of its store.
 
-- One voter is the **founder**: the one that brings data, or else the first by name. When all others have answered that
-  they are empty, it makes the first store, which records their disk IDs.
-- Every other voter copies the identity of a store that it is told of. It votes at once only if its disk ID is recorded
-  and no voter remembers its name. The ID is deleted before the store is used, so that disk has promised nothing. Any
-  other disk recovers (`raftreg.raft.recovery`).
+- One voter, the **founder**, bootstraps the cluster: the voter that has initial data, or else the first by name. When
+  all others have responded that they are empty, it creates the first store, which records their disk IDs.
+- Every other voter copies the identity of a store that is reported to it. It votes at once only if its disk ID is
+  recorded and no voter remembers its name. The ID is deleted before the store is used, so that disk has never voted or
+  acknowledged an entry. Any other disk recovers (`raftreg.raft.recovery`).
 
-No second cluster forms while a store of the first exists, since the founder needs every voter's answer. A voter that
-has told a founder that it is empty drops the answers that are on their way (`raftreg.links.founding`): they may be from
-an earlier founder, whose disk is lost.
+No second cluster forms while a store of the first exists, since the founder needs every voter's response. A voter that
+has reported to a founder that it is empty discards the responses in flight (`raftreg.links.founding`): they may come
+from an earlier founder, whose disk is lost.
 """
 
 from __future__ import annotations
@@ -31,8 +31,11 @@ from raftreg.storage.program import Program
 
 
 class Empty(msgspec.Struct, frozen=True, tag="empty"):
-    """A voter without a store of the cluster. `names` is its list, and `address` its own in it. It `has_data` with
-    which the cluster must begin. `scope` is what all voters must agree on beside the list."""
+    """The response to a bootstrap query from a voter that has no Raft store yet.
+
+    `names` are its configured voters, and `address` is its own address. `has_data` means that it has initial data with
+    which the cluster must begin. `scope` describes the further configuration on which all voters must agree.
+    """
 
     disk: str
     names: tuple[str, ...]
@@ -42,7 +45,9 @@ class Empty(msgspec.Struct, frozen=True, tag="empty"):
 
 
 class Standing(msgspec.Struct, frozen=True, tag="standing"):
-    """A running peer, as the asking voter is told. `members` is the encoded set in effect."""
+    """The response to a bootstrap query from a peer of a running cluster. `members` is its encoded current
+    membership.
+    """
 
     identity: Identity
     members: bytes
@@ -56,19 +61,19 @@ class Standing(msgspec.Struct, frozen=True, tag="standing"):
 
 
 Answer = Empty | Standing | str
-"""A string says why there is no answer."""
+"""The result of a bootstrap query to one voter: its response, or a string that explains why there is none."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """Make the first store."""
+    """The decision to bootstrap a new cluster by creating its first store."""
 
     identity: Identity
 
 
 @dataclass(frozen=True)
 class Join:
-    """Make an empty store. `identity` is this voter's but for `store_id`."""
+    """The decision to join a running cluster with an empty store. `identity` is this voter's, except for `store_id`."""
 
     identity: Identity
     membership: Membership
@@ -76,21 +81,26 @@ class Join:
 
 
 def standing_of(raft: RaftNode, asker: str) -> Standing:
-    """The answer of a running peer."""
+    """Return a running peer's response to the bootstrap query of the voter `asker`."""
     members = encode(raft.members.effect, raft.store.identity)
     return Standing(raft.store.identity, members, raft.commit_index, raft.positions.remembered(asker) is not None)
 
 
 def may_found(name: str, own: Empty) -> bool:
-    """Whether this voter is the founder, unless another one brings data."""
+    """Return whether this voter may be the one that bootstraps the cluster: it has initial data, or is first by
+    name.
+    """
     return own.has_data or name == own.names[0]
 
 
 def decide(
     name: str, own: Empty, answers: Mapping[str, Answer], program: Program, missing_permit: Path | None = None
 ) -> Found | Join | str:
-    """The next step after one round of questions to all other voters, or a sentence that says why this voter waits.
-    `missing_permit` is the file that it would need to bootstrap an empty cluster."""
+    """Decide from the responses of all other voters whether this voter bootstraps or joins a cluster. If it must wait,
+    return the reason as a string.
+
+    `missing_permit` is the file, absent so far, that would allow it to bootstrap an empty cluster.
+    """
     known = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
     empty = {other: answer for other, answer in {**known, name: own}.items() if isinstance(answer, Empty)}
     stores = {other: answer for other, answer in known.items() if isinstance(answer, Standing)}
@@ -121,6 +131,7 @@ def decide(
 
 
 def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
+    """Return the error message for several peers that each have their own data for the cluster."""
     first = with_data[0]
     others = ", ".join([*with_data[1:], *running])
     advice = "Stop all of them but the one whose data shall count, and move their data away"
@@ -138,6 +149,7 @@ def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
 def _joining(
     name: str, own: Empty, stores: Mapping[str, Standing], silent: Mapping[str, str], program: Program
 ) -> Join | str:
+    """Return how this voter joins the cluster of the running peers in `stores`, or the reason why it cannot yet."""
     if len({one.identity.cluster_id for one in stores.values()}) > 1:
         found = ", ".join(f"{other} of {one.identity.cluster_id}" for other, one in sorted(stores.items()))
         return f"peers of several {program.whole}s answer ({found}): correct the list of peers"
@@ -160,7 +172,10 @@ def _joining(
 
 
 def _as_learner(join: Join, member: Member, stores: Mapping[str, Standing], silent: Mapping[str, str]) -> Join | str:
-    """A learner has promised nothing, but any voter may know that it is one no longer."""
+    """Return `join` if all voters list this peer as the same learner, and otherwise the reason to wait.
+
+    A learner needs no recovery, but any one voter may know that it has already been promoted.
+    """
     name = join.identity.peer
     for voter in sorted(join.membership.voters):
         if voter not in stores or stores[voter].membership.members.get(name) != member:

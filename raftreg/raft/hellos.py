@@ -1,4 +1,4 @@
-"""The hellos with which voters link: what this disk holds, and whether that of another voter is accepted."""
+"""Builds and checks hellos: the handshake messages in which voters report their term, log position and store ID."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Hellos:
         self._voters = voters
 
     def own(self) -> Hello:
-        """What this node's disk holds. Between two ticks all of it is durable."""
+        """Return the hello that describes this node's disk. Between two ticks, everything in it is durable."""
         status = self._status
         journal = self._status.journal
         identity = status.store.identity
@@ -32,14 +32,16 @@ class Hellos:
         )
 
     def accept(self, peer: str, hello: Hello) -> bool:
-        """False: this voter holds less than is remembered of it, and gets no link."""
+        """Record another voter's hello, and return whether it may connect. It may not if it reports less than it is
+        known to have acknowledged.
+        """
         status = self._status
         status.note_recovery(peer, hello.recovering)
         self._recovery.forget_goal(peer)
         if hello.recovering:
             status.core.forget_match(peer)
         if hello.incarnation > status.members.effect.incarnation(peer):
-            # It has the name of a removed peer, and this node doesn't know all of that yet.
+            # It reuses the name of a removed peer, and this node has not received those membership changes yet.
             self._positions.forget(peer)
         elif self._lacks_its_log(peer, hello):
             self._positions.expect_a_log(peer, hello)
@@ -50,7 +52,9 @@ class Hellos:
         return accepted
 
     def _lacks_its_log(self, peer: str, hello: Hello) -> bool:
-        """Whether a voter that was added while the registry ran has an empty log: it was promoted with a longer one."""
+        """Return whether a voter that was added to the running cluster reports an empty log without being in recovery.
+        It had entries when it was promoted.
+        """
         member = self._status.members.effect.members.get(peer)
         was_promoted = member is not None and member.votes and member.incarnation > 1
         return was_promoted and not hello.recovering and hello.last_log_term == 0

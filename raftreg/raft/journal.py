@@ -42,7 +42,9 @@ class Journal:
         self._members_changed = False
 
     def on_members(self, listener: Callable[[], None]) -> None:
-        """Call `listener` when `members_entries` has changed: at once, or after a message that replaces entries."""
+        """Call `listener` when the log's membership entries change. During a tentative truncation the call is deferred,
+        at most until `end_message`.
+        """
         self._members_listeners.append(listener)
 
     def _set_members(self, entries: list[LogEntry]) -> None:
@@ -78,7 +80,7 @@ class Journal:
         return self._log[-1].term
 
     def entry(self, index: int) -> LogEntry | None:
-        """The entry at a log index, or None when the log does not hold it."""
+        """Return the entry at a log index, or None if the log does not hold it."""
         offset = index - self._log[0].log_index
         return self._log[offset] if 0 <= offset < len(self._log) else None
 
@@ -96,8 +98,9 @@ class Journal:
             self._set_members([*self.members_entries, self._log[-1]])
 
     def _take_back(self, idx: int, term: int) -> bool:
-        """Restore a hidden entry if it is the one that is added; otherwise it conflicts, and the hidden tail is
-        deleted."""
+        """Restore the tentatively truncated entry with this index and term, and return True. If there is none, delete
+        the truncated tail for good and return False.
+        """
         offset = idx - self._stash[0].log_index
         if offset < 0:
             raise RuntimeError(f"log index {idx} lies before the hidden tail at {self._stash[0].log_index}")
@@ -131,15 +134,19 @@ class Journal:
         del self._log[position:]
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Hide the entries from list position `entryFrom` on until `end_message`."""
+        """Truncate the log tentatively from list position `entryFrom`. `end_message` restores the entries unless they
+        conflict with new ones.
+        """
         self._hide(entryFrom)
 
     def clear(self) -> None:
-        """Hide all entries until `end_message` (a snapshot is being installed)."""
+        """Truncate the whole log tentatively, until `end_message`. pysyncobj calls this when it installs a snapshot."""
         self._hide(0)
 
     def end_message(self) -> None:
-        """The handler has returned: restore the entries that did not conflict with the message."""
+        """Restore the tentatively truncated entries that did not conflict with the message. Call it after pysyncobj's
+        message handler has returned.
+        """
         if self._stash:
             self._restore()
         self._tell_members()
@@ -152,7 +159,9 @@ class Journal:
         self._stash = []
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Delete the `entryTo` oldest entries; durable together with the applied state that covers them."""
+        """Delete the `entryTo` oldest entries. The deletion becomes durable together with the applied state that covers
+        them.
+        """
         deleted = self._log[:entryTo]
         self.bytes -= sum(len(entry.command) for entry in deleted)
         self._forget(deleted)

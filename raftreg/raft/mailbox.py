@@ -1,4 +1,4 @@
-"""Messages in and out: who handles which type, and the outbox that is released after the durable commit.
+"""Dispatches a node's incoming messages by type, and holds outgoing messages until the disk commit.
 
 The messages of Raft itself go through `raftreg.raft.transport`. Every other type belongs to one part of the node, which
 registers its handler here.
@@ -19,16 +19,16 @@ class Network(Protocol):
     """The links to the other peers, by name."""
 
     def send(self, peer: str, message: AnyMessage) -> None:
-        """Never blocks; the message is lost when there is no link."""
+        """Send a message to a peer without blocking. It is lost if there is no link."""
 
     def buffered(self, peer: str) -> int:
-        """Bytes that were sent and have not left yet."""
+        """Return the number of bytes that wait in the send buffer of the link to a peer."""
 
 
 class Mailbox:
-    """The outbox of one node, and the handlers of its own message types.
+    """The outbox of one node, and the handlers of the message types that this project adds to Raft.
 
-    With `sends`, messages of other types than these are dropped: an observer has no part in elections and promises.
+    If `sends` is given, `say` and `say_now` drop all other types. This keeps an observer out of elections and recovery.
     """
 
     def __init__(self, network: Network, status: Status, sends: Collection[str] | None = None) -> None:
@@ -44,7 +44,7 @@ class Mailbox:
         self._handlers[kind] = handler
 
     def handle(self, peer: str, message: Message) -> bool:
-        """Whether a part of the node has registered this type and was given the message."""
+        """Pass a message to the handler that is registered for its type. Return False if there is none."""
         handler = self._handlers.get(message["type"])
         if handler is not None:
             handler(peer, message)
@@ -53,25 +53,25 @@ class Mailbox:
     # -- out ------------------------------------------------------------------------------------------------------
 
     def say(self, peer: str, message: AnyMessage) -> None:
-        """Send a message of this node's own types after the next commit."""
+        """Queue a message until after the tick's disk commit, unless `sends` excludes its type."""
         if self._sends is None or message["type"] in self._sends:
             self.put(peer, message)
 
     def say_now(self, peer: str, message: AnyMessage) -> None:
-        """Send a message that promises nothing, before the next commit."""
+        """Send a message at once, unless `sends` excludes its type. It must not depend on anything being durable."""
         if self._sends is None or message["type"] in self._sends:
             self._send(peer, message)
 
     def put(self, peer: str, message: AnyMessage) -> None:
-        """Send a message of any type after the next commit."""
+        """Queue a message of any type until after the tick's disk commit; see `release_appends` for the exception."""
         self._outbox.append((peer, message))
 
     def has_appends(self) -> bool:
-        """Whether an append_entries waits in the outbox."""
+        """Return whether an append_entries waits in the outbox."""
         return bool(self._outbox) and any(message["type"] == "append_entries" for _, message in self._outbox)
 
     def release_appends(self) -> None:
-        """Send the append_entries of a leader.
+        """Send a leader's queued append_entries before its disk commit.
 
         They promise nothing about its own disk, so they may leave before its commit: followers write while it does.
         Their acknowledgements are counted in a later tick, when its own copy is durable.
@@ -85,7 +85,7 @@ class Mailbox:
         self._outbox = kept
 
     def release(self) -> None:
-        """Send all messages. What they promise must be durable by now."""
+        """Send all queued messages. The votes and entries that they confirm must be durable by now."""
         outbox = self._outbox
         self._outbox = []
         for peer, message in outbox:

@@ -1,8 +1,8 @@
-"""Which peers vote, by the log: a leader changes the set while all peers run, one voter at a time.
+"""The set of voters and learners as the Raft log records it. A leader changes it online, one voter at a time.
 
 A change is an entry of the log with the whole new set. A peer uses the last such entry that it has, committed or not,
 and goes back to the one before when that entry is truncated. A new peer is a **learner** at first: it gets the log and
-counts for nothing. A second change makes it a voter.
+is never part of a quorum. A second change makes it a voter.
 
 Two sets that differ by one voter have no disjoint majorities, which keeps Raft's guarantees under these rules:
 - There is never more than one uncommitted change. A leader begins one only after it has committed an entry of its own
@@ -16,8 +16,9 @@ Two sets that differ by one voter have no disjoint majorities, which keeps Raft'
   the recovering one has forgotten.
 
 A name may be used again for a new machine. Its **incarnation** is the index of the log entry that adds it, so that a
-machine which was removed while it was away isn't mistaken for its successor, nor the successor for the voter that
-others still know. It grows over new generations and epochs too, in which the set itself begins anew.
+machine which was removed while unreachable isn't mistaken for its successor, nor the successor for the voter that
+others still know. It grows over new generations and epochs too, in which the set itself begins anew. A new
+**generation** begins when the set is rewritten on stopped peers (`raftreg.raft.voter_set`).
 """
 
 from __future__ import annotations
@@ -34,12 +35,14 @@ from raftreg.storage.identity import Identity
 from raftreg.storage.store import Store
 
 REMOVED_MAX = 256
-"""Names of removed peers that are remembered, the latest ones."""
+"""The number of most recently removed peers whose names are remembered."""
 MEMBERS_MAX = 32
 
 
 class Member(NamedTuple):
-    """`raft` is the address for other peers, `api` the URL for clients; empty: as in the configuration."""
+    """One voter or learner. `raft` is its address for other peers and `api` its URL for clients; if they are empty, the
+    configured values apply.
+    """
 
     raft: str = ""
     api: str = ""
@@ -49,9 +52,10 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True)
 class Membership:
-    """Voters and learners by name. `index` is that of the log entry; 0: the set with which the generation began.
+    """One version of the cluster's set of voters and learners.
 
-    `removed` has the last incarnation of each peer that was removed.
+    `index` is the log index of the entry that set it, or 0 for the initial set. `removed` maps the name of each removed
+    peer to its last incarnation (the log index that added it).
     """
 
     index: int
@@ -67,35 +71,41 @@ class Membership:
         return frozenset(name for name, member in self.members.items() if not member.votes)
 
     def has_removed(self, name: str, incarnation: int) -> bool:
-        """Whether this incarnation was removed. A later one has the name only after that."""
+        """Return whether the peer with this name and incarnation was removed. A member with the same name and a later
+        incarnation implies that it was.
+        """
         member = self.members.get(name)
         return incarnation <= self.removed.get(name, 0) or (member is not None and incarnation < member.incarnation)
 
     def incarnation(self, name: str) -> int:
-        """The last incarnation of this name; 0: there was none."""
+        """Return the latest incarnation of a peer name, which distinguishes machines that reuse it. Return 0 for an
+        unknown name.
+        """
         member = self.members.get(name)
         return member.incarnation if member is not None else self.removed.get(name, 0)
 
     # -- changes --------------------------------------------------------------------------------------------------
 
     def with_member(self, name: str, member: Member) -> Membership:
-        """With a new or changed peer."""
+        """Return a copy in which the peer `name` is added or replaced."""
         return Membership(self.index, {**self.members, name: member}, self.removed)
 
     def without(self, name: str, incarnation: int = 0) -> Membership:
-        """Without a peer, which is remembered as removed, as are all of that name up to an incarnation."""
+        """Return a copy without the peer `name`. It is recorded as removed up to its own incarnation or `incarnation`,
+        whichever is higher.
+        """
         members = {other: member for other, member in self.members.items() if other != name}
         last = max(incarnation, self.members[name].incarnation)
         return Membership(self.index, members, self.removed_with({name: last}))
 
     def removed_with(self, gone: Mapping[str, int]) -> dict[str, int]:
-        """The removed peers and `gone`, the last incarnation of each; the latest ones if there are too many."""
+        """Return `removed` updated with the peers in `gone`, and limited to the latest `REMOVED_MAX` names."""
         before = {name: last for name, last in self.removed.items() if name not in gone}
         return dict([*before.items(), *gone.items()][-REMOVED_MAX:])
 
 
 def encode(membership: Membership, identity: Identity) -> bytes:
-    """The content of an entry. It is valid in the epoch and generation of this identity only."""
+    """Serialize a membership. The result is valid only in the epoch and membership generation of `identity`."""
     key = (identity.epoch, identity.membership_generation)
     members = {name: list(member) for name, member in membership.members.items()}
     packed: bytes = msgpack.packb([*key, membership.index, members, dict(membership.removed)])
@@ -103,7 +113,9 @@ def encode(membership: Membership, identity: Identity) -> bytes:
 
 
 def decode(content: object, identity: Identity, index: int | None = None) -> Membership | None:
-    """The set in an entry at `index`, in the store or in a message; None: it is of another generation, or malformed."""
+    """Deserialize a membership. Return None if it is malformed, or belongs to another epoch or generation than
+    `identity`. For a log entry, pass its `index`, which replaces the encoded one.
+    """
     try:
         epoch, generation, at, members, removed = msgpack.unpackb(content)
         decoded = {name: Member(*fields) for name, fields in members.items()}
@@ -119,7 +131,9 @@ def decode(content: object, identity: Identity, index: int | None = None) -> Mem
 
 
 class Members:
-    """The sets of one peer: the one in `effect`, and the last that is known to be `committed`."""
+    """Tracks a peer's view of the membership: `effect` is the set in use, possibly uncommitted, and `committed` is the
+    latest set known to be committed.
+    """
 
     def __init__(self, store: Store, journal: Journal) -> None:
         self._store = store
@@ -134,7 +148,7 @@ class Members:
         journal.on_members(self._follow)
 
     def _last(self) -> Membership:
-        """The last set in the log, or the committed one where that is newer."""
+        """Return the last membership in the log, or the committed membership if that is newer."""
         for entry in reversed(self._journal.members_entries):
             found = decode(entry.command[1:], self._store.identity, entry.log_index)
             if found is not None and found.index > self.committed.index:
@@ -149,29 +163,31 @@ class Members:
                 listener()
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Call `listener` at once when another set takes effect."""
+        """Call `listener` as soon as a different membership takes effect."""
         self._listeners.append(listener)
 
     def on_commit(self, listener: Callable[[Membership], None]) -> None:
-        """Call `listener(before)` when another set than `before` is known to be committed."""
+        """Call `listener` with the previous committed membership whenever a newer one is known to be committed."""
         self._commit_listeners.append(listener)
 
     @property
     def began_anew(self) -> bool:
-        """Whether the generation began after a change on stopped peers, or with an epoch."""
+        """Whether the membership was ever rewritten outside the log: by an offline change of voters, or for a new
+        epoch.
+        """
         return self._store.identity.membership_generation > 1
 
     @property
     def pending(self) -> bool:
-        """Whether the set in effect is not known to be committed."""
+        """Whether the membership in effect is not yet known to be committed."""
         return self.effect.index > self.committed.index
 
     def applied(self, index: int, command: bytes) -> None:
-        """An entry with a set is committed."""
+        """Adopt the membership in an applied log entry as committed."""
         self.learn(decode(command[1:], self._store.identity, index))
 
     def learn(self, committed: Membership | None) -> None:
-        """Take over a set that is committed, from the log or with a snapshot."""
+        """Adopt and store a committed membership, if it is newer than the known one."""
         if committed is not None and committed.index > self.committed.index:
             before = self.committed
             self.committed = committed
@@ -181,12 +197,12 @@ class Members:
             self._follow()
 
     def encoded(self) -> bytes:
-        """The committed set, for other peers."""
+        """Return the committed membership, serialized for other peers."""
         return encode(self.committed, self._store.identity)
 
 
 def present_identity(store: Store) -> Identity:
-    """The identity of a stopped peer, as if its generation had begun with the voters that it knows now."""
+    """Return a stopped peer's identity, with the initial voters replaced by the current voters from its log."""
     members = Members(store, Journal(store))
     # A later change by the log also completes the one with which the generation began.
     previous = () if members.committed.index else store.identity.previous_peers
@@ -195,18 +211,20 @@ def present_identity(store: Store) -> Identity:
 
 
 def logged_addresses(store: Store) -> dict[str, tuple[str, str]]:
-    """HOST:PORT of the Raft and API listeners of a stopped peer's voters by name, of those that the log has."""
+    """Return the Raft and API addresses (HOST:PORT) by peer name, as far as a stopped peer's membership records
+    them.
+    """
     members = Members(store, Journal(store)).effect.members
     return {name: (one.raft, one.api.split("://")[-1].rstrip("/")) for name, one in members.items() if one.raft}
 
 
 def entry_of(membership: Membership, identity: Identity) -> bytes:
-    """A log entry that changes the set."""
+    """Return the bytes of a log entry that sets this membership."""
     return MEMBERS + encode(membership, identity)
 
 
 def differs_too_much(before: Membership, after: Membership) -> str | None:
-    """Why one change can't lead from one set to the other; None: it can."""
+    """Return why a single membership change cannot lead from `before` to `after`, or None if it can."""
     if len(before.voters ^ after.voters) > 1:
         return "a change adds or removes one voter at a time"
     if not after.voters:

@@ -20,7 +20,10 @@ logger = logging.getLogger(__name__)
 
 
 class MembershipChanges:
-    """`append` runs in every tick of a leader, `abandon` in every tick of another node."""
+    """Appends membership changes on the leader, and updates every node's replication when a change takes effect.
+
+    In every tick, a leader calls `append` and any other node calls `abandon`.
+    """
 
     def __init__(
         self, status: Status, mailbox: Mailbox, transport: RaftTransport, positions: Positions, completed: Completions
@@ -32,7 +35,7 @@ class MembershipChanges:
         self._completed = completed
         self._members = status.members
         self._wanted: tuple[Membership, Callable[[str | None], None]] | None = None
-        self._queued = False  # for the log, where it is not yet
+        self._queued = False  # a change is queued in pysyncobj, but not in the log yet
         mailbox.register("members", lambda _peer, message: self.hear(message["members"]))
         self._members.on_change(self._take_effect)
         self._members.on_commit(self._committed)
@@ -42,8 +45,8 @@ class MembershipChanges:
     def request(self, wanted: Membership, done: Callable[[str | None], None]) -> None:
         """Replace the set of voters and learners by `wanted`, which was made from the set in effect.
 
-        The next tick appends the entry, or calls `done` with the reason why it doesn't. `done(None)` when it is
-        committed; it is never called if leadership is lost first.
+        The next tick appends the entry, or calls `done` with the reason why it doesn't. `done(None)` is called once
+        the entry is committed; it is never called if leadership is lost first.
         """
         if self._wanted is not None:
             done("another change is under way")
@@ -64,12 +67,12 @@ class MembershipChanges:
             self._completed.append((done, refusal))
 
     def abandon(self) -> None:
-        """This node does not lead."""
+        """Drop the requested change without calling its callback, because this node is not the leader."""
         self._wanted = None
         self._queued = False
 
     def objection(self, wanted: Membership) -> str | None:
-        """Why this peer may not append this set now; None: it may."""
+        """Return why this peer may not append the membership `wanted` now, or None if it may."""
         name = self._status.name
         if not self._status.has_applied_own_term():
             return f"{name} has not committed an entry as a leader yet"
@@ -82,16 +85,17 @@ class MembershipChanges:
         return differs_too_much(self._members.effect, wanted)
 
     def none_pending(self) -> bool:
-        """Whether the set in effect is committed, and no other is on its way into the log."""
+        """Return whether the membership in effect is committed and no further change is queued for the log."""
         return not self._members.pending and not self._queued
 
     # -- every node -----------------------------------------------------------------------------------------------
 
     def hear(self, encoded: object) -> None:
-        """Another peer has said which set is committed. A peer that was away may know none of the present voters.
+        """Adopt a committed membership that another peer has sent, and step down if it changes the set in effect.
 
-        The votes and acknowledgements that a candidate or leader has were counted in its own set. A rightful leader has
-        every committed set in its log already.
+        A peer that was unreachable may know none of the current voters. A candidate or leader steps down because its
+        votes and acknowledgements were counted in its old set. A legitimate leader has every committed set in its log
+        already.
         """
         before = self._members.effect
         self._members.learn(decode(encoded, self._status.store.identity))
@@ -110,7 +114,9 @@ class MembershipChanges:
             self._mailbox.say(peer, CommittedMembers(type="members", members=self._members.encoded()))
 
     def _take_effect(self) -> None:
-        """Another set takes effect, maybe while pysyncobj handles a message or appends the entry."""
+        """Update the links and pysyncobj's voters for a new membership. This may run while pysyncobj handles a message
+        or appends the entry.
+        """
         status = self._status
         effect = self._members.effect
         self._queued = False

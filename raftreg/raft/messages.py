@@ -1,4 +1,4 @@
-"""The messages between peers: their fields, their encoding, and the check of what arrives.
+"""The messages between peers: their fields, encoding and validation.
 
 Five of them are those of Raft, as pysyncobj names their fields; `raftreg.raft.transport` adds the fields that begin
 with an underscore. Every other message belongs to one part of a Raft node, which registers a handler for it
@@ -20,7 +20,8 @@ from raftreg.storage.snapshot_file import Chunk
 Message = dict[str, Any]
 """A decoded frame, before its type is known."""
 LENGTH = struct.Struct(">I")
-NUMBER_MAX = 1 << 62  # of terms, indexes and rounds: fits a frame, and is far above what will ever be reached
+# Upper bound of terms, indexes and rounds. It fits into a frame, and is far above any value that will be reached.
+NUMBER_MAX = 1 << 62
 
 TERM: Final = "_term"
 ROUND: Final = "_round"
@@ -32,7 +33,7 @@ MEMBERSHIP: Final = "_members"
 
 
 class Held(NamedTuple):
-    """How much a peer has of a snapshot that is not complete."""
+    """A peer's progress in receiving a snapshot, from which an interrupted transfer resumes."""
 
     snapshot_id: bytes
     next_sequence: int
@@ -50,7 +51,9 @@ class Transmission(NamedTuple):
 
 
 class AppendEntries(TypedDict):
-    """Log entries with the entry before them, or `serialized`: a chunk of a snapshot, None when there is none yet."""
+    """Raft's AppendEntries request. It carries either log entries or, in `serialized`, a snapshot chunk (None if no
+    chunk is ready).
+    """
 
     type: Literal["append_entries"]
     term: int
@@ -62,11 +65,13 @@ class AppendEntries(TypedDict):
     _round: NotRequired[int]  # the leader's read round, echoed by the acknowledgement
     _age: NotRequired[float | None]  # seconds since a quorum last confirmed this leader
     _clock: NotRequired[float | None]  # the latest clock that the receiver had sent
-    _members: NotRequired[bytes]  # beside a chunk: the last committed set, which the log may not have any more
+    _members: NotRequired[bytes]  # with a chunk: the committed membership, whose entry may be compacted
 
 
 class Acknowledgement(TypedDict):
-    """The answer to append_entries. `reset` without `success`: the entries do not fit; send from `next_node_idx` on."""
+    """The response to append_entries. `reset` without `success` means that the logs do not match, and that the leader
+    should resend from `next_node_idx`.
+    """
 
     type: Literal["next_node_idx"]
     next_node_idx: int
@@ -75,7 +80,7 @@ class Acknowledgement(TypedDict):
     _term: int  # the sender's current term
     _round: NotRequired[int | None]
     _clock: NotRequired[float]  # the sender's clock
-    _recovering: NotRequired[bool]  # the sender may have forgotten promises: it is not part of a quorum
+    _recovering: NotRequired[bool]  # the sender may have lost votes or entries, so it is not part of a quorum
     _snapshot: NotRequired[Held]
 
 
@@ -92,7 +97,7 @@ class ResponseVote(TypedDict):
 
 
 class TimeoutNow(TypedDict):
-    """A leader asks a voter to stand for election at once."""
+    """A leader's request that a voter stands for election at once, to transfer leadership."""
 
     type: Literal["timeout_now"]
     term: int
@@ -105,7 +110,7 @@ RaftMessage = AppendEntries | Acknowledgement | RequestVote | ResponseVote | Tim
 
 
 class PreVote(TypedDict):
-    """Would you vote for me in this term?"""
+    """A pre-vote request, which asks whether the receiver would vote for the sender in `term`."""
 
     type: Literal["pre_vote"]
     term: int
@@ -119,7 +124,7 @@ class PreVoteGranted(TypedDict):
 
 
 class CurrentTerm(TypedDict):
-    """The sender is in a higher term than the receiver."""
+    """A notice of the sender's term to a peer that is in a lower term."""
 
     type: Literal["term"]
     term: int
@@ -134,7 +139,7 @@ class ReadIndexRequest(TypedDict):
 
 
 class ReadIndexReply(TypedDict):
-    """`index` None: the receiver of the request is not a confirmed leader."""
+    """The response to a read index request. `index` is None if the sender could not confirm its leadership."""
 
     type: Literal["read_index_reply"]
     id: int
@@ -145,21 +150,23 @@ class ReadIndexReply(TypedDict):
 
 
 class KnownPositions(TypedDict):
-    """What the leader knows each voter to hold."""
+    """The leader's report of the term and log index that each voter is known to have on disk."""
 
     type: Literal["positions"]
     positions: dict[str, Position]
 
 
 class CommittedMembers(TypedDict):
-    """The sender knows that this set is committed; see `raftreg.raft.membership`."""
+    """A notice of the latest membership that the sender knows to be committed; see `raftreg.raft.membership`."""
 
     type: Literal["members"]
     members: bytes
 
 
 class CaughtUp(TypedDict):
-    """Having applied `index` in this term, a recovering voter has everything that it can ever have promised."""
+    """The leader's notice that a recovering voter may vote again once it has applied `index` in this term. It then has
+    everything that it can have acknowledged before.
+    """
 
     type: Literal["caught_up"]
     term: int
@@ -167,7 +174,7 @@ class CaughtUp(TypedDict):
 
 
 class StorageReport(TypedDict):
-    """Why the sender is out of space, or None, and how much of its disk is free."""
+    """A voter's report of its free disk space. `refusal` explains why it is out of space, or is None."""
 
     type: Literal["storage"]
     refusal: str | None
@@ -178,7 +185,7 @@ class StorageReport(TypedDict):
 
 
 class PaceReport(TypedDict):
-    """How long recent commits of the sender took at most, and whether it recovers."""
+    """A voter's report of how long its slowest recent disk commits took, and of whether it is recovering."""
 
     type: Literal["pace"]
     slowest_s: float
@@ -188,7 +195,7 @@ class PaceReport(TypedDict):
 
 
 class Busy(TypedDict):
-    """The sender runs, and its next tick is overdue; see `raftreg.links.pulse`."""
+    """A keepalive from a peer that is running but whose next tick is overdue; see `raftreg.links.pulse`."""
 
     type: Literal["busy"]
     term: int
@@ -199,7 +206,7 @@ class Busy(TypedDict):
 
 
 class ClockQuestion(TypedDict):
-    """What time is it? `asked_at` is the sender's monotonic clock."""
+    """A request for the receiver's wall-clock time. `asked_at` is the sender's monotonic time."""
 
     type: Literal["clock"]
     asked_at: float
@@ -211,7 +218,7 @@ class ClockReply(TypedDict):
     time_us: int  # since 1970
 
 
-# -- damage -------------------------------------------------------------------------------------------------------
+# -- corruption ---------------------------------------------------------------------------------------------------
 
 
 class DigestWanted(TypedDict):
@@ -240,7 +247,7 @@ class DigestVerdict(TypedDict):
 
 
 class DamageReport(TypedDict):
-    """The sender's data are damaged, and it asks whether it may stop. It has applied `index`."""
+    """A corrupt peer's request for the leader's permission to stop. `index` is the peer's applied index."""
 
     type: Literal["damage"]
     term: int
@@ -249,7 +256,7 @@ class DamageReport(TypedDict):
 
 
 class DamageStop(TypedDict):
-    """The receiver may stop."""
+    """The leader's permission for a corrupt peer to stop."""
 
     type: Literal["damage_stop"]
     term: int
@@ -259,7 +266,7 @@ class DamageStop(TypedDict):
 
 
 def encode_frame(message: Mapping[str, object] | bytes) -> bytes:
-    """One frame on a link: length (4 bytes, big-endian) and msgpack."""
+    """Encode a message as a frame: its length (4 bytes, big-endian), followed by msgpack."""
     body = msgspec.msgpack.encode(message)
     return LENGTH.pack(len(body)) + body
 
@@ -288,7 +295,7 @@ _OWN = (
 
 
 def _required_fields(message: type) -> tuple[str, dict[str, type | UnionType]]:
-    """A message's type, and the classes of the fields that it always has."""
+    """Return the `type` string of a message class, and the Python types of its required fields."""
     hints = get_type_hints(message, include_extras=True)
     (kind,) = get_args(hints.pop("type"))
     required = {name: hint for name, hint in hints.items() if get_origin(hint) is not NotRequired}
@@ -300,7 +307,9 @@ _FIELDS = _RAFT_FIELDS | dict(map(_required_fields, _OWN))
 
 
 def has_fields(message: Message) -> bool:
-    """Whether a message has the fields of its type, with their types. False for an unknown type."""
+    """Return whether a message has a known type and that type's required fields, with valid types and integer
+    ranges.
+    """
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
     if fields is None:
@@ -317,22 +326,24 @@ def _is_number(value: object) -> bool:
 
 
 def is_position(value: object) -> bool:
-    """Whether this is a `Position` as it comes out of a frame."""
+    """Return whether a decoded value has the shape of a `Position`."""
     return isinstance(value, list | tuple) and [type(part) for part in value] == [int, int, str]
 
 
 def is_raft_message(message: Message) -> bool:
-    """Whether a message may pass to or from pysyncobj. Split entries and forwarded commands never do."""
+    """Return whether a message may pass to or from pysyncobj. Its split entries and forwarded commands never do."""
     return message["type"] in _RAFT_FIELDS and "transmission" not in message
 
 
 def is_well_formed(message: Message) -> bool:
-    """Whether a decoded frame is one of the five Raft messages, with the fields and types that the core relies on."""
+    """Return whether a decoded frame is one of the five Raft messages, with the fields that pysyncobj relies on."""
     return has_fields(message) and has_raft_content(message)
 
 
 def has_raft_content(message: Message) -> bool:
-    """The same for a message that `has_fields`."""
+    """Return whether a message that has passed `has_fields` is a Raft message whose entries or snapshot chunk, if any,
+    are well-formed.
+    """
     if not is_raft_message(message):
         return False
     if message["type"] != "append_entries":
@@ -365,7 +376,7 @@ def _chunk_is_well_formed(serialized: object) -> bool:
 
 
 def snapshot_held(message: Acknowledgement) -> Held | None:
-    """What the sender of an acknowledgement holds of a snapshot that is not complete."""
+    """Return the progress of an incomplete snapshot transfer that an acknowledgement reports, or None."""
     held: object = message.get(SNAPSHOT)
     if isinstance(held, list) and [type(part) for part in held] == [bytes, int]:
         return Held(*held)

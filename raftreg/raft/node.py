@@ -6,7 +6,7 @@ The owner calls `tick` whenever frames, proposals or reads wait, and at least on
     -> one durable commit, if log, term or vote changed -> send the other messages
     -> a follower that has stored entries applies now -> complete proposals and reads
 
-Nothing that promises durability (an acknowledgement, a vote, an answer to a client) is sent before its transaction is
+Nothing that promises durability (an acknowledgement, a vote, a client's response) is sent before its transaction is
 committed. Any exception on the way is fatal: the process stops, since its log may differ from its disk.
 """
 
@@ -67,8 +67,8 @@ _IDLE_COMMIT_S = 1.0
 _TIMER_SLACK_S = 0.001
 # A follower has a tick for each heartbeat. It needs one of its own only if that is overdue.
 _REST_HEARTBEATS = 1.5
-# A century of elections takes less. Terms never fall, so one wrong message near the largest number would end all
-# elections. A voter approaches a much higher term in steps, message by message.
+# The largest increase of the term by one message; a century of elections needs less. Terms never fall, so one wrong
+# message near the largest number would end all elections. A voter approaches a much higher term in steps.
 _TERM_STEP_MAX = 1 << 32
 _RAISING = frozenset(("append_entries", "request_vote", "term"))
 
@@ -80,14 +80,14 @@ class Apply(Protocol):
 
 
 class RaftNode:
-    """A voter, or a learner that becomes one. All methods are called from one thread; listeners must only enqueue.
+    """The Raft node of a voter or learner. All methods are called from one thread; listeners must only enqueue work.
 
     `apply` is called once per committed entry, in order. `fatal(reason)` ends the process. `wall_us` is this machine's
     clock, in microseconds since 1970. `copy_module` is that of `StateChecks`, for a state without checks.
     """
 
     sends: ClassVar[frozenset[str] | None] = None
-    """The message types beside Raft's own that this kind of node sends; None: all."""
+    """The message types, other than Raft's own, that this kind of node may send. None allows all."""
 
     def __init__(
         self,
@@ -204,7 +204,7 @@ class RaftNode:
 
     @property
     def leader(self) -> str | None:
-        """Name of the leader as far as this node knows; None after an election timeout without a message of it."""
+        """The name of the known leader. None if there is none, or if it has been silent for an election timeout."""
         return self.status.leader
 
     @property
@@ -220,7 +220,9 @@ class RaftNode:
 
     @property
     def recovering(self) -> bool:
-        """Whether this voter may have forgotten promises: it casts no vote and does not stand for election."""
+        """Whether this voter may have lost votes or acknowledged entries. If so, it neither votes nor stands for
+        election.
+        """
         return self.status.recovering
 
     @property
@@ -236,56 +238,66 @@ class RaftNode:
         return self.core.applied
 
     def match_index(self, peer: str) -> int | None:
-        """Up to which index the log of a voter or observer is known to equal a leader's; None when not leading."""
+        """Return the index up to which a peer's log is known to match this leader's, or None if this node does not
+        lead.
+        """
         return self.core.match_index(peer) if self.is_leader else None
 
     def is_connected(self, peer: str) -> bool:
-        """Whether the links to and from a voter are open."""
+        """Return whether the links to and from a voter are open."""
         return peer in self.status.connected
 
     def is_recovering(self, peer: str) -> bool:
-        """Whether a leader knows that another voter may have forgotten promises."""
+        """Return whether this leader knows that another voter is recovering from a possible loss of votes or
+        entries.
+        """
         return peer in self.status.recovering_peers
 
     def staleness_s(self) -> float | None:
-        """Seconds since a quorum confirmed a leader whose commits up to then are applied here; None: never."""
+        """Return the seconds since the applied state was last known to be current, or None if it never was.
+
+        That is the last time at which a quorum confirmed a leader whose commits up to then are applied here.
+        """
         return self.reads.staleness_s()
 
     def read_index(self, complete: Complete) -> None:
-        """Ask for a log index such that a state which has applied it is linearizable with this call.
+        """Request a read index: a read from a state that has applied it is linearizable with this call.
 
-        `complete(index)`, or `complete(None)` when no leader can confirm it: a definite "try again".
+        `complete` is called with the index, or with None if no leader can confirm one. The caller may then retry.
         """
         self.reads.ask(complete)
 
     def append(self, payload: bytes, done: Callable[[Any], None]) -> None:
-        """Append one entry; only from an `on_take_entries` listener.
+        """Append one entry to the log. Call it only from an `on_take_entries` listener.
 
-        `done(result)` after it was applied here in the term in which it was appended. It is never called for an entry
-        whose leader loses leadership first; see `on_leadership`.
+        `done(result)` is called once the entry is applied here with the term in which it was appended. Don't expect the
+        call if leadership is lost first; see `on_leadership`.
         """
         if len(payload) >= engine.ENTRY_BYTES_MAX:
             raise ValueError(f"an entry of {len(payload)} bytes; the limit is {engine.ENTRY_BYTES_MAX}")
         self.core.queue(engine.regular_entry(payload), lambda result: self._completed.append((done, result)))
 
     def transfer_leadership(self, to: str | None = None) -> bool:
-        """Ask a voter, by default the one with the longest log, to take over; False when it lacks part of the log.
+        """Request that a voter, by default the one with the longest log, takes over leadership.
 
-        The request may be lost.
+        Return False if no request was sent, for example because that voter lacks part of the log. A request may be
+        lost.
         """
         return self.core.transfer_leadership(to)
 
     # -- links ----------------------------------------------------------------------------------------------------
 
     def greet(self, peer: str, hello: Hello) -> bool:
-        """Accept the hello of a voter. False: it holds less than is remembered of it, and gets no link."""
+        """Record a voter's handshake, and return whether it may connect. It may not if it reports less than it is known
+        to have acknowledged.
+        """
         accepted = self.hellos.accept(peer, hello)
         if accepted:
-            self._forget_process(peer)  # it may have been heard after the link broke
+            self._forget_process(peer)  # messages of its old process may have arrived after the link broke
         return accepted
 
     def _forget_process(self, peer: str) -> None:
-        """The process that was at the other end of a link counts no more."""
+        """Drop the queued messages, pending reads and reports of a peer whose process may have been replaced."""
         self._inbox = [item for item in self._inbox if item[0] != peer]
         self.reads.lost(peer)
         self.storage_reports.forget(peer)
@@ -293,7 +305,7 @@ class RaftNode:
         self.slowness.forget(peer)
 
     def link_up(self, peer: str, *, observer: bool = False) -> None:
-        """The links to and from another peer are open. `observer`: it can never vote."""
+        """Start exchanging messages with a peer whose links are now open. `observer` means that it can never vote."""
         self.damage.forget(peer)
         if observer or peer in self.members.effect.learners:
             self.transport.observer_up(peer)
@@ -304,7 +316,7 @@ class RaftNode:
             self.storage_reports.tell(peer)
 
     def link_down(self, peer: str) -> None:
-        """A link broke, or the other end was silent too long. Frames of the old link are no longer delivered."""
+        """Stop exchanging messages with a peer whose link broke or timed out. Its queued frames are dropped."""
         self._forget_process(peer)
         self.snapshots.peer_lost(peer)
         if peer in self.status.connected:
@@ -313,16 +325,16 @@ class RaftNode:
             self.transport.observer_down(peer)
 
     def receive(self, peer: str, message: Message) -> None:
-        """A decoded frame of the current link; the next tick handles it."""
+        """Queue a decoded message from a peer's current link for the next tick."""
         self._inbox.append((peer, message))
 
     # -- one tick -------------------------------------------------------------------------------------------------
 
     def tick(self, housekeeping: bool = True) -> bool:
-        """Run one tick. True when another should follow at once: a single voter commits in the tick after, and a leader
-        sends its new commit index then, or a round for reads that had to wait.
+        """Run one tick, and return whether another should follow at once.
 
-        Of the ticks within one `tick_s`, only one needs to do the `housekeeping`.
+        A single voter commits in that next tick. A leader uses it to send its new commit index, or to confirm reads
+        that had to wait. Only one tick per `tick_s` needs `housekeeping`.
         """
         inbox = self._inbox
         self._inbox = []
@@ -373,12 +385,16 @@ class RaftNode:
         self._pace_reports.tick()
 
     def due_in_s(self) -> float | None:
-        """After a tick: seconds until one is needed for a commit index that waits; None if none waits."""
+        """Return the seconds until a tick must announce a delayed commit index, or None if none is delayed. Call it
+        after a tick.
+        """
         due_at = self.core.notices.due_at
         return None if due_at is None else max(due_at - now(), _TIMER_SLACK_S)
 
     def rest_s(self) -> float:
-        """After a tick: seconds for which no other is needed unless something arrives; 0 while work is under way."""
+        """Return how many seconds the next tick can wait if nothing arrives, or 0 while work is in progress. Call it
+        after a tick.
+        """
         if self.leader is None or self.snapshots.are_served or self.store.abandoned_generations:
             return 0.0
         rest_s = _REST_HEARTBEATS * self._heartbeat_s
@@ -389,7 +405,7 @@ class RaftNode:
         return max(0.0, rest_s + _TIMER_SLACK_S)
 
     def _fatal(self, reason: str) -> None:
-        """End the process. Where that returns, as in a simulation, nothing is committed or sent any more."""
+        """End the process. If the `fatal` callback returns, as in a simulation, nothing more is committed or sent."""
         self._failed = reason
         self._end_process(reason)
 
@@ -406,7 +422,7 @@ class RaftNode:
         self.snapshots.after_commit()
 
     def _applied_lags_on_disk(self) -> bool:
-        """The applied state is written with the next durable commit; without one, it is written once a second."""
+        """Return whether applied entries need a disk commit of their own, because none has happened for a second."""
         return self.applied > self._applied_on_disk and now() - self._committed_at > _IDLE_COMMIT_S
 
     def _complete(self) -> None:
@@ -468,9 +484,10 @@ class RaftNode:
             logger.warning("malformed %s from %s ignored", message["type"], peer)
 
     def _accepts(self, peer: str, kind: str) -> bool:
-        """Messages of voters, and those of linked observers that are never part of a quorum.
+        """Return whether to handle a message of this type from this peer. Observers may send only `FROM_OBSERVERS`.
 
-        A learner or a stranger may have become a voter by an entry that this node doesn't have yet, and even lead.
+        Learners and connected unknown peers are treated as voters: an entry that this node lacks may have promoted
+        them, and they may even lead.
         """
         may_vote = peer in self.members.effect.members or peer in self.status.connected
         return may_vote or (peer in self.observers and kind in FROM_OBSERVERS)
@@ -528,20 +545,22 @@ class RaftNode:
             self.positions.acknowledged(peer, message[TERM], message["next_node_idx"] - 1)
 
     def _counts(self, peer: str) -> bool:
-        """Whether an acknowledgement of this peer confirms the leader and is a promise."""
+        """Return whether the votes and acknowledgements of a peer count towards a quorum."""
         return self.status.is_voter(peer)
 
     # -- recovery and positions -----------------------------------------------------------------------------------
 
     def begin_recovery(self, why: str) -> None:
-        """This voter may have forgotten acknowledged entries or votes; see `raftreg.raft.recovery`."""
+        """Durably stop voting and leading until this voter has caught up, because it may have lost acknowledged entries
+        or votes. See `raftreg.raft.recovery`.
+        """
         if self.recovering:
             return
         self.recovery.begin(why)
         if self.is_leader:
             self.core.step_down()
-        # Durable before any hello: the others then forget what this voter had promised, so after a crash it must not
-        # return as a voter that keeps its promises.
+        # Commit before any hello is sent. The others then forget what this voter had acknowledged, so after a crash it
+        # must not restart as a normal voter.
         try:
             self._commit()
         except Exception as error:
@@ -558,7 +577,9 @@ class RaftNode:
             self.voters.settle_on_own_log()
 
     def _help_others(self) -> None:
-        """Once a second, a leader tells the voters the positions of all, and sets recovering voters their goal."""
+        """As leader, once a second, send all voters' log positions to the voters, and set the index that each
+        recovering voter must reach.
+        """
         if not self.is_leader or now() - self._helped_at < _HELP_PERIOD_S:
             return
         self._helped_at = now()
@@ -567,11 +588,11 @@ class RaftNode:
             self.recovery.set_goals(self.reads.round + 1, self.reads.committed())
 
     def save_applied(self) -> None:
-        """Write now what is applied and not on disk yet; between ticks, before an orderly stop."""
+        """Commit the applied entries that are not on disk yet. Call it between ticks, before an orderly stop."""
         if self._failed is None and self.applied > self._applied_on_disk:
             self._commit()
 
     def close(self) -> None:
-        """Stop for good; what is not committed is dropped."""
+        """Close the node and its store, discarding changes that are not committed to disk."""
         self.snapshots.close()
         self.store.close()

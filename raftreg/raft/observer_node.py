@@ -1,8 +1,8 @@
-"""An observer's Raft node: it follows, applies and asks for read indexes, and is never part of a quorum.
+"""An observer's Raft node: it follows, applies and requests read indexes, and is never part of a quorum.
 
-Without a node of its own, pysyncobj neither votes nor stands for election; this class restricts what `RaftNode` sends
-and accepts beside it. A wiped observer has forgotten no promise, since it made none: it gets the log or a snapshot like
-any other peer.
+Without a node name, pysyncobj neither votes nor stands for election; this class restricts the other messages that
+`RaftNode` sends and accepts. A wiped observer needs no recovery, since no quorum relied on it: it gets the log or a
+snapshot like any other peer.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FROM_VOTERS = frozenset(
 
 
 class ObserverNode(RaftNode):
-    """`others` are all the voters; the store's identity says that it is an observer's."""
+    """The Raft node of a read replica. Its store must have an observer's identity, and `others` lists all voters."""
 
     sends: ClassVar[frozenset[str] | None] = frozenset({"read_index", "clock", "digest", "damage"})
 
@@ -33,7 +33,7 @@ class ObserverNode(RaftNode):
             self._forget_leader()
 
     def _seek_votes(self) -> None:
-        """An observer never stands for election."""
+        """Do nothing, because an observer never stands for election."""
 
     def _forget_leader(self) -> None:
         self.core.step_down()

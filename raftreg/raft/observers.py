@@ -1,11 +1,11 @@
-"""A voter's linked observers, and how much a leader sends them.
+"""Tracks the observers that are connected to a voter, and limits the rate at which a leader sends to them.
 
 An observer receives log and snapshots and is never part of a quorum: no majority, no read round, no position, no
 refusal of storage. pysyncobj keeps it apart from the voters once it is connected as a read-only node; of its messages,
 only those in `FROM_OBSERVERS` are handled. A voter remembers nothing of an observer whose link broke.
 
 Observers must not slow the voters down. What a leader sends to all of them together is bounded by
-`observers_bytes_per_s_max`, in equal shares, and a link in which much waits gets only empty heartbeats. An observer
+`observers_bytes_per_s_max`, in equal shares, and a link with a full buffer gets only empty heartbeats. An observer
 that is too slow falls behind and reports it; a voter never keeps more than one frame above the bound for it.
 """
 
@@ -25,19 +25,23 @@ _FULL = 1 << 62
 
 @dataclass
 class _Observer:
-    """`allowance`: bytes that may be sent now; below 0 after a large frame."""
+    """The token bucket of one observer. `allowance` is the bytes that it may be sent now, negative after a large
+    frame.
+    """
 
     allowance: float
     counted_at: float
 
 
 class Observers:
-    """The observers that are linked to one voter. `buffered(name)` is what waits in the link to a peer, in bytes."""
+    """The observers connected to one voter, with their rate limits. `buffered(name)` returns the bytes in the send
+    buffer of the link to a peer.
+    """
 
     def __init__(self, limits: Limits, timing: Timing, buffered: Callable[[str], int]) -> None:
         self._limits = limits
         self._buffered = buffered
-        # What one heartbeat period may carry; a tick that sends more would delay the voters.
+        # The bytes for one heartbeat period; a tick that sends more would delay the voters.
         self._burst_bytes = limits.observers_bytes_per_s_max * timing.heartbeat_s
         self._linked: dict[str, _Observer] = {}
 
@@ -51,7 +55,7 @@ class Observers:
         return len(self._linked)
 
     def add(self, name: str) -> None:
-        """The link to an observer is open."""
+        """Register an observer whose link has opened."""
         self._linked[name] = _Observer(self._burst_bytes, now())
 
     def remove(self, name: str) -> None:
@@ -60,8 +64,9 @@ class Observers:
     # -- what a leader sends --------------------------------------------------------------------------------------
 
     def waiting(self, name: str) -> int:
-        """Bytes that wait in the link to a voter or observer; more than any limit while an observer has no
-        allowance."""
+        """Return the bytes in the send buffer for a voter or observer. For an observer that has exhausted its rate
+        limit, return a number above any limit.
+        """
         if name in self._linked and self._allowance(self._linked[name]) <= 0:
             return _FULL
         return self._buffered(name)
@@ -77,7 +82,7 @@ class Observers:
     def ration(self, name: str, message: AppendEntries, *, receives_snapshot: bool) -> bool:
         """Charge an append_entries to an observer's allowance, and remove the entries that exceed it.
 
-        True when entries were removed that are due; they go with a later message. An observer that receives a snapshot
+        Return whether the removed entries must follow in a later message. An observer that receives a snapshot
         gets no entries, since they would not fit its log.
         """
         observer = self._linked[name]
@@ -101,6 +106,8 @@ class Observers:
         return True
 
     def _room(self, name: str) -> float:
-        """While this is above 0 another entry may be sent, so that an entry of any size gets through."""
+        """Return the bytes that an observer's rate limit and send buffer still allow. Any positive value admits another
+        entry, so that an entry of any size gets through.
+        """
         room = self._limits.snapshot_send_buffer_max_bytes - self._buffered(name)
         return min(room, self._allowance(self._linked[name]))

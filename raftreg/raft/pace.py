@@ -1,8 +1,8 @@
-"""Timeouts that grow with the time which commits take.
+"""Adaptive Raft timeouts, which grow with the duration of disk commits.
 
 A peer handles nothing while it commits. If the disks of all voters are slow, a leader is silent for longer than the
 configured timeouts in every commit, and so is a voter that was asked for its vote: no leader would last, or none be
-elected. So every voter tells the others how long its commits take, and all wait for the slowest. A failed leader is
+elected. So every voter reports how long its commits take, and all wait for the slowest. A failed leader is
 replaced that much later.
 """
 
@@ -12,26 +12,29 @@ from raftreg.config import Timing
 from raftreg.raft.clock import now
 from raftreg.raft.stalls import Stalls
 
-# What an answer waits for: the commit under way at the peer that is asked, the one before its answer, and our own.
+# A response waits for three commits: the one in progress at the other peer, the one before it responds, and our own.
 _COMMITS_WAITED_FOR = 3
 # A slow commit counts half as much after this time. Time without commits does not count: it shows nothing.
 _HALF_LIFE_S = 30.0
 _COUNTED_MAX_S = 1.0
-_QUICKER_FACTOR = 2.0  # below that, a change of the leader costs more than it gains
-# For so many commits of this peer. Others whose disks became slow at the same time have said so by then.
+# How much faster a disk must be. Below this factor, a leadership transfer costs more than it gains.
+_QUICKER_FACTOR = 2.0
+# For how many of this peer's commits it must be faster. By then, others whose disks slowed down at the same time have
+# reported that.
 _QUICKER_COMMITS = 5
-# A voter counts as busy for this time after its pulse. Meanwhile timeouts are longer by the second amount: the pulse
-# itself waits for the interpreter's lock, which a search for garbage holds.
+# A voter counts as busy for `_BUSY_S` after its keepalive (`raftreg.links.pulse`). Meanwhile timeouts are longer by
+# `_BUSY_EXTRA_S`: the keepalive itself waits for the GIL, which Python's garbage collector holds.
 _BUSY_S = 3.0
 _BUSY_EXTRA_S = 0.5
-# Timeouts are so much longer while a linked voter has a release without a pulse, whose stalls look like its end.
+# Added to timeouts while a connected voter runs a release without keepalives, whose stalls look like a crash.
 _WITHOUT_PULSE_EXTRA_S = 1.5
 
 
 class Pace:
-    """`slowest_s`: how long recent commits of this peer took, at most.
+    """Computes this peer's Raft timeouts from the voters' disk commit times and other known delays.
 
-    One alone doesn't count: while the process or its machine was paused, the disk may have been quick.
+    `slowest_s` is the decaying maximum of this peer's commit times. A single slow commit doesn't count: the process or
+    its machine may have been paused while the disk was fast.
     """
 
     def __init__(self, timing: Timing) -> None:
@@ -48,7 +51,7 @@ class Pace:
         self.path_stall_s = 0.0
 
     def committed(self, seconds: float) -> None:
-        """This peer has committed to its disk."""
+        """Record the duration of one of this peer's disk commits."""
         passed = min(now() - self._committed_at, _COUNTED_MAX_S)
         self._committed_at = now()
         slow = min(seconds, self._last_s)
@@ -57,16 +60,18 @@ class Pace:
         self._quicker = {voter: self._quicker.get(voter, 0) + 1 for voter in self._others if self._is_quicker(voter)}
 
     def heard(self, voter: str, slowest_s: float) -> None:
-        """Another voter has reported its slowest recent commit."""
+        """Record the duration of the slowest recent disk commit that another voter has reported."""
         if slowest_s >= 0:  # not NaN
             self._others[voter] = slowest_s
 
     def heard_pulse(self) -> None:
-        """Another voter is too busy for its ticks."""
+        """Extend the timeouts for a while, because another voter has signalled that it is too busy to run its ticks."""
         self._busy_until = now() + _BUSY_S
 
     def expect_stalls(self, voters: list[str]) -> None:
-        """These linked voters may be too busy for their ticks, and neither send a pulse nor get one."""
+        """Set the connected voters whose release exchanges no keepalives while busy. Timeouts are longer while there
+        are any.
+        """
         self._without_pulse = voters
 
     def follow_path(self, stall_s: float) -> None:
@@ -74,8 +79,9 @@ class Pace:
         self.path_stall_s = stall_s
 
     def reported_s(self, voter: str) -> float:
-        """The slowest commit, as this voter is told it. One without a pulse has no other way to learn that it should
-        wait longer."""
+        """Return the disk commit time to report to a voter. It is inflated for a release without keepalives, which has
+        no other way to learn that it should wait longer.
+        """
         return self.slowest_s + (_WITHOUT_PULSE_EXTRA_S / _COMMITS_WAITED_FOR if voter in self._without_pulse else 0.0)
 
     @property
@@ -83,16 +89,16 @@ class Pace:
         return now() < self._busy_until
 
     def lost(self, peer: str) -> None:
-        """The link to a peer broke."""
+        """Drop the reported commit time of a peer whose link broke."""
         self._others.pop(peer, None)
 
     def quicker(self) -> list[str]:
-        """The linked voters whose disks are clearly quicker than this peer's, the quickest first."""
+        """Return the connected voters whose disks are consistently much faster than this peer's, the fastest first."""
         found = (voter for voter, commits in self._quicker.items() if commits >= _QUICKER_COMMITS)
         return sorted((voter for voter in found if self._is_quicker(voter)), key=self._others.__getitem__)
 
     def is_slower(self, voter: str) -> bool:
-        """Whether another voter's commits take much longer than both this peer's and a heartbeat period."""
+        """Return whether a voter's disk commits take much longer than both this peer's and a heartbeat period."""
         return self._others.get(voter, 0.0) > _QUICKER_FACTOR * max(self.slowest_s, self._timing.heartbeat_s)
 
     def _is_quicker(self, voter: str) -> bool:
@@ -102,8 +108,9 @@ class Pace:
 
     @property
     def extra_s(self) -> float:
-        """How much longer than configured this peer waits for another one. A commit above `turn_max_s` ends a
-        process."""
+        """The seconds that are added to the configured timeouts. A disk commit counts with at most `turn_max_s`, since
+        a longer one ends the process.
+        """
         if self._without_pulse:
             return self._commits_s + _WITHOUT_PULSE_EXTRA_S
         return self._commits_s + self.path_stall_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
@@ -118,7 +125,9 @@ class Pace:
 
     @property
     def election_max_s(self) -> float:
-        """The spread grows too: two candidates within one commit split the votes."""
+        """The upper bound of the election timeout. The range widens with slow disks, because two candidacies within one
+        disk commit split the votes.
+        """
         return self._timing.raft_max_timeout_s + 2 * self.extra_s
 
     @property

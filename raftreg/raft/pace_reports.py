@@ -1,4 +1,4 @@
-"""Tells the other voters how slow this voter is; see `raftreg.raft.pace` and `raftreg.raft.slowness`."""
+"""Reports to the other voters how slow this voter is; see `raftreg.raft.pace` and `raftreg.raft.slowness`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SLOWER_MIN_S = 0.02
 
 
 class PaceReports:
-    """A report also says whether the voter recovers."""
+    """Exchanges reports with the other voters on disk commit times, blocked event loops and recovery status."""
 
     def __init__(self, status: Status, mailbox: Mailbox, pace: Pace, slowness: Slowness) -> None:
         self._slowness = slowness
@@ -26,7 +26,9 @@ class PaceReports:
         mailbox.register("pace", self._on_report)
 
     def tick(self) -> None:
-        """Report once a second, and at once when commits have become much slower."""
+        """Send a report to the connected voters once a second, and at once when disk commits have become much
+        slower.
+        """
         much_slower = self._pace.slowest_s > 2 * self._told_s + _SLOWER_MIN_S
         if much_slower or now() - self._told_at >= _PERIOD_S:
             self._told_at, self._told_s = now(), self._pace.slowest_s
@@ -34,7 +36,7 @@ class PaceReports:
                 self.tell(voter)
 
     def tell(self, voter: str) -> None:
-        """Report to one voter now."""
+        """Send this peer's commit time, blocked share and recovery status to one voter now."""
         own = self._slowness.own
         report = PaceReport(
             type="pace",

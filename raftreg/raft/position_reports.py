@@ -1,4 +1,4 @@
-"""What each voter holds durably, told by the leader to all, so that each can notice a disk that was rolled back."""
+"""Distributes the voters' durable log positions from the leader, so that every voter can detect a rolled-back disk."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ class PositionReports:
         mailbox.register("positions", self._on_report)
 
     def tell(self) -> None:
-        """Tell the voters the positions of all. Only for a leader; call it regularly: a report may be lost."""
+        """Send the log positions of all voters to the connected voters. Call it regularly on the leader, since a report
+        may be lost.
+        """
         status = self._status
         own = Position(status.term, status.journal.last_index, status.store.identity.store_id)
         for peer in status.connected:
@@ -31,7 +33,7 @@ class PositionReports:
     def _on_report(self, peer: str, message: KnownPositions) -> None:
         status = self._status
         if peer != status.leader:
-            return  # only a leader knows them; believed wrongly, they would keep voters in recovery for ever
+            return  # only the leader knows them; wrong positions would keep voters in recovery forever
         if all(is_position(position) for position in message["positions"].values()):
             others = status.voters - {status.name}
             self._positions.merge({name: Position(*at) for name, at in message["positions"].items() if name in others})

@@ -1,8 +1,8 @@
-"""What the other voters are known to hold durably, so that a wiped or rolled-back disk is noticed at its hello.
+"""Remembers the other voters' durable log positions, to detect a wiped or rolled-back disk at the handshake (hello).
 
 A position is the latest term that a voter is known to have been in, the highest index that it has acknowledged to the
 leader of that term, and the ID of its store. Within a term neither of the two ever decreases, even while entries of
-older terms are replaced. A voter whose hello has less, or another store ID, has forgotten promises.
+older terms are replaced. A voter whose hello has less, or another store ID, has lost votes or entries.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ _EMPTY = 1  # the last index of a log without entries
 
 @dataclass(frozen=True)
 class Hello:
-    """What a voter's disk holds when a link opens. `recovered` is the (term, index) at which it last left recovery."""
+    """A voter's report of its durable Raft state, sent when a link opens. `recovered` is the (term, index) at which it
+    last finished recovery.
+    """
 
     store_id: str
     term: int
@@ -30,7 +32,9 @@ class Hello:
 
 
 def has_forgotten(known: Position | None, hello: Hello) -> bool:
-    """Whether a voter has forgotten some of its `known` position, according to its hello."""
+    """Return whether a voter's hello shows that it has lost votes or entries since its `known` position. Return False
+    if it is already recovering.
+    """
     if known is None or hello.recovering:
         return False
     if hello.store_id == known.store_id:
@@ -40,7 +44,7 @@ def has_forgotten(known: Position | None, hello: Hello) -> bool:
 
 
 class Positions:
-    """The positions of the other voters, in memory and, after the next commit, in the store."""
+    """The last known term, log index and store ID of each other voter. Changes are stored with the next disk commit."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -48,10 +52,11 @@ class Positions:
         self._changed = False
 
     def greet(self, peer: str, hello: Hello) -> bool:
-        """False: the hello has less than the voter is known to have acknowledged, so it gets no link.
+        """Update a voter's known position from its hello, and return whether it may connect.
 
-        Either the voter has forgotten promises and must recover, or a newer position came from the leader before the
-        hello did. Only the voter can decide, by `has_forgotten` on what its disk holds when it gets the answer.
+        It may not if the hello has less than the voter is known to have acknowledged. Either the voter has lost data
+        and must recover, or a newer position came from the leader before the hello did. Only the voter can decide, by
+        applying `has_forgotten` to its disk when it gets the response.
 
         The position of a recovering voter starts anew with its hello.
         """
@@ -70,8 +75,9 @@ class Positions:
         return True
 
     def expect_a_log(self, peer: str, hello: Hello) -> None:
-        """This voter has acknowledged entries, but its hello is of an empty log. If that was only late, the voter has
-        them by now, and its next hello is accepted."""
+        """Record that a voter must have log entries, so that `greet` refuses its hello with an empty log. If that hello
+        was merely delayed, the voter has the entries by now, and its next hello is accepted.
+        """
         known = self._known.get(peer)
         least = Position(hello.term, _EMPTY + 1, hello.store_id)
         if known is None or (known.store_id == hello.store_id and known[:2] < least[:2]):
@@ -83,14 +89,16 @@ class Positions:
         self._store.want_commit()
 
     def acknowledged(self, peer: str, term: int, index: int) -> None:
-        """A voter has acknowledged the log up to `index` to the leader of `term`."""
+        """Record that a voter has acknowledged the log up to `index` to the leader of `term`."""
         known = self._known.get(peer)
         if known is not None and known[:2] < (term, index):
             self._known[peer] = Position(term, index, known.store_id)
             self._changed = True
 
     def merge(self, positions: Mapping[str, Position]) -> None:
-        """Take over what the leader knows. A position of another store than the known one waits for the hello."""
+        """Merge the positions that the leader has reported. A position with a changed store ID is ignored until that
+        voter's hello arrives.
+        """
         for peer, position in positions.items():
             if peer not in self._known:
                 self._remember(peer, position)
@@ -98,20 +106,20 @@ class Positions:
                 self.acknowledged(peer, position.term, position.log_index)
 
     def forget(self, peer: str) -> None:
-        """This peer was removed: another machine may get its name."""
+        """Drop the position of a removed peer, because another machine may reuse its name."""
         if self._known.pop(peer, None) is not None:
             self._changed = True
 
     def remembered(self, peer: str) -> Position | None:
-        """The highest position that another voter is known to have acknowledged."""
+        """Return the highest position that another voter is known to have acknowledged, or None."""
         return self._known.get(peer)
 
     def shared(self) -> dict[str, Position]:
-        """The positions by voter."""
+        """Return a copy of all known positions, by voter."""
         return dict(self._known)
 
     def flush(self) -> None:
-        """Write what changed; call it right before a commit."""
+        """Write the positions to the store if they have changed. Call it right before a disk commit."""
         if self._changed:
             self._store.put_positions(self._known)
             self._changed = False

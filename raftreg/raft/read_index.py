@@ -1,4 +1,4 @@
-"""Read indexes of one node, and the age of its state.
+"""Provides read indexes for linearizable reads, and measures the staleness of a node's state.
 
 A leader confirms a read index with a round of append_entries (`raftreg.raft.read_rounds`). Every other node asks the
 leader for one.
@@ -24,7 +24,10 @@ from raftreg.raft.transport import RaftTransport
 
 
 class ReadIndex:
-    """`completed` takes the answers; the caller gives them at the end of the tick, after its commit."""
+    """Obtains read indexes, as leader or from the leader, and tracks the staleness of this node's state.
+
+    Results are appended to `completed`. The node delivers them at the end of the tick, after its disk commit.
+    """
 
     def __init__(
         self, status: Status, mailbox: Mailbox, transport: RaftTransport, damage: Damage, completed: Completions
@@ -54,16 +57,18 @@ class ReadIndex:
         return self._status.core.is_leader and self._rounds.may_open
 
     def echoed(self, peer: str) -> int:
-        """The latest round of this term that a voter has acknowledged; 0 for none."""
+        """Return the latest round of append_entries that a voter has acknowledged in this term, or 0."""
         return self._rounds.echoed(peer)
 
     def staleness_s(self) -> float | None:
-        """How long ago this peer's state was current for sure: a quorum confirmed the leader then; None: never."""
+        """Return the seconds since this peer's state was last known to be current, by a quorum's confirmation of the
+        leader. Return None if it never was.
+        """
         fresh_at = self._freshness.fresh_at
         return None if fresh_at is None else max(0.0, age_now() - fresh_at)
 
     def ask(self, complete: Complete) -> None:
-        """See `RaftNode.read_index`."""
+        """Request a read index. `complete` is called with it, or with None if no leader can confirm one."""
         status = self._status
         if status.core.is_leader and not self._damage.stopping:
             self._rounds.ask(complete)
@@ -78,7 +83,9 @@ class ReadIndex:
     # -- every tick -----------------------------------------------------------------------------------------------
 
     def open_round(self) -> None:
-        """Number the append_entries of this tick. Waiting reads go with them and cause a heartbeat."""
+        """As leader, assign a round number to this tick's append_entries. Waiting reads join the round and trigger a
+        heartbeat.
+        """
         status = self._status
         if not status.core.is_leader:
             return
@@ -88,11 +95,13 @@ class ReadIndex:
             status.core.send_soon()
 
     def committed(self) -> int:
-        """An index that covers everything committed before this moment, for a leader."""
+        """Return a log index that covers every entry committed so far. It is valid only on the leader."""
         return max(self._status.commit_index, self._status.core.noop_index)
 
     def confirm(self) -> None:
-        """After pysyncobj's tick: answer the reads that a majority has confirmed."""
+        """Complete the reads that a majority has confirmed, and update the staleness. Call it after pysyncobj's
+        tick.
+        """
         status = self._status
         if not status.core.is_leader:
             self._freshness.note(status.applied)
@@ -104,27 +113,27 @@ class ReadIndex:
             self._freshness.confirmed(self._rounds.confirmed_at)
 
     def abandon(self) -> None:
-        """This node does not lead: it confirms no read."""
+        """Fail the reads that wait for this node's confirmation, because it is not the leader."""
         self._completed += self._rounds.abandon()
 
     # -- messages and links ---------------------------------------------------------------------------------------
 
     def heard_leader(self, message: AppendEntries) -> None:
-        """Note how old the state is when it has applied the commit index of this message."""
-        # The age counts from our own clock, which the leader had from us before it sent this: a frame may be late.
+        """Record how fresh the state will be once it has applied the commit index in the leader's message."""
+        # A frame may be delayed, so count from the reading of our own clock that the leader had before it sent this.
         age = message.get(CONFIRMED_AGE)
         sent_after = message.get(CLOCK)
         if isinstance(age, float) and isinstance(sent_after, float) and "prevLogIdx" in message:
             self._freshness.announce(message["commit_index"], min(sent_after, age_now()) - age)
 
     def acknowledged(self, peer: str, message: Acknowledgement) -> None:
-        """A voter has acknowledged append_entries of this leader and term."""
+        """Record the round number that a voter echoes in an acknowledgement of the current term."""
         number = message.get(ROUND)
         if isinstance(number, int):
             self._rounds.echo(peer, number)
 
     def lost(self, peer: str) -> None:
-        """The link to a peer broke."""
+        """Drop the reads that a disconnected peer has requested, and fail those that were forwarded to it."""
         self._rounds.forget(peer)
         self._completed += self._forwarded.lost(peer)
 

@@ -33,7 +33,7 @@ class _Read:
 
 
 class ReadRounds:
-    """The leader's side."""
+    """The reads that wait on a leader until a majority acknowledges a later round of append_entries."""
 
     def __init__(self) -> None:
         self._waiting: list[_Read] = []
@@ -43,13 +43,15 @@ class ReadRounds:
         self.confirmed_at: float | None = None
 
     def reset(self) -> None:
-        """Term or role has changed: earlier acknowledgements do not count, and nothing is confirmed."""
+        """Discard all acknowledgements and the time of the last confirmation, after a change of term or role."""
         self._echoed.clear()
         self._sent_at.clear()
         self.confirmed_at = None
 
     def ask(self, complete: Complete, asker: str | None = None) -> None:
-        """Let a read of this voter wait for the next round, or one of another peer, `asker`."""
+        """Queue a read for the next round of append_entries. `asker` is the peer that forwarded it, or None for a local
+        read.
+        """
         self._waiting.append(_Read(complete, asker))
 
     @property
@@ -58,7 +60,9 @@ class ReadRounds:
         return bool(self._waiting) and len({read.round for read in self._sent}) < ROUNDS_IN_FLIGHT_MAX
 
     def open(self, number: int, index: int) -> bool:
-        """Confirm the waiting reads with round `number`, to be answered with `index`. False: there are none."""
+        """Assign the waiting reads to round `number`, with `index` as their read index. Return False if none waits or
+        too many rounds are in flight.
+        """
         if not self.may_open:
             return False
         for read in self._waiting:
@@ -69,32 +73,35 @@ class ReadRounds:
         return True
 
     def sent(self, number: int, at: float) -> None:
-        """The append_entries of this round are about to be sent."""
+        """Record the time at which the append_entries of round `number` are about to be sent."""
         self._sent_at.append((number, at))
 
     def echo(self, peer: str, number: int) -> None:
-        """A voter acknowledged something of round `number` in the current term."""
+        """Record that a voter has acknowledged a message of round `number` in the current term."""
         if number > self._echoed.get(peer, 0):
             self._echoed[peer] = number
 
     def echoed(self, peer: str) -> int:
-        """The latest round of this term that a voter has acknowledged; 0 for none."""
+        """Return the latest round of append_entries that a voter has acknowledged in this term, or 0."""
         return self._echoed.get(peer, 0)
 
     def forget_echoes(self) -> None:
-        """Other voters count from now on."""
+        """Discard the recorded acknowledgements, because the set of voters has changed."""
         self._echoed.clear()
 
     def forget(self, peer: str) -> None:
-        """The link to a peer broke. Its reads are dropped: a restarted process numbers its reads from 1 again, and
-        would take the answer to an old read for that of a new one."""
+        """Drop the acknowledgements and reads of a peer whose link broke. A restarted process numbers its reads from 1
+        again, and would mistake the response to an old read for that to a new one.
+        """
         self._echoed.pop(peer, None)
         self._waiting = [read for read in self._waiting if read.asker != peer]
         self._sent = deque(read for read in self._sent if read.asker != peer)
 
     def confirm(self, own: int, recovering: Collection[str], majority: int) -> Completions:
-        """The reads that a majority has confirmed, with this leader. Recovering voters do not count: they may have
-        forgotten a vote."""
+        """Remove the reads whose round a majority has acknowledged, and return their callbacks and read indexes.
+
+        The leader counts with its round `own`. Recovering voters do not count: they may have forgotten a vote.
+        """
         echoes = sorted([n for peer, n in self._echoed.items() if peer not in recovering], reverse=True)
         confirmed = [own, *echoes][majority - 1] if len(echoes) >= majority - 1 else 0
         while self._sent_at and self._sent_at[0][0] <= confirmed:
@@ -106,7 +113,7 @@ class ReadRounds:
         return completions
 
     def abandon(self) -> Completions:
-        """This peer does not lead: all its reads end unconfirmed."""
+        """Remove all reads because this peer does not lead, and return their callbacks with the result None."""
         unconfirmed: Completions = [(read.complete, None) for read in (*self._waiting, *self._sent)]
         self._waiting = []
         self._sent.clear()
@@ -114,14 +121,14 @@ class ReadRounds:
 
 
 class ForwardedReads:
-    """A follower's side: requests for a read index to the leader, by number."""
+    """The read index requests that this peer has sent to a leader and that await a response."""
 
     def __init__(self) -> None:
         self._counter = 0
         self._asked: dict[int, tuple[str, Complete]] = {}
 
     def ask(self, leader: str, complete: Complete) -> int | None:
-        """The number of a new request, or None when too many are under way."""
+        """Register a read index request and return its number, or None if too many are in flight."""
         if len(self._asked) >= FORWARDED_MAX:
             return None
         self._counter += 1
@@ -136,20 +143,22 @@ class ForwardedReads:
         return [(asked[1], index)]
 
     def lost(self, leader: str) -> Completions:
-        """The link to that leader broke."""
+        """Remove the requests to a leader whose link broke, and return their callbacks with the result None."""
         numbers = [number for number, (name, _) in self._asked.items() if name == leader]
         return [(self._asked.pop(number)[1], None) for number in numbers]
 
 
 class Freshness:
-    """The age of this peer's state, from its own confirmations while it leads, and otherwise from the leader's."""
+    """Tracks `fresh_at`, the latest time at which this peer's state is known to have been current. It derives from the
+    times at which a quorum confirmed the leader.
+    """
 
     def __init__(self) -> None:
         self._announced: deque[tuple[int, float]] = deque()
         self.fresh_at: float | None = None
 
     def announce(self, commit_index: int, confirmed_at: float) -> None:
-        """The leader had committed up to `commit_index` when a quorum confirmed it at `confirmed_at` (our clock).
+        """Record that the state is current as of `confirmed_at` (on our clock) once it has applied `commit_index`.
 
         All announcements are kept until they are reached: with the newest alone, a state that always lags a little
         would seem to grow older and older.
@@ -162,5 +171,5 @@ class Freshness:
             self.confirmed(self._announced.popleft()[1])
 
     def confirmed(self, at: float) -> None:
-        """This peer has applied everything that was committed at this time."""
+        """Record that this peer has applied everything that was committed at time `at`."""
         self.fresh_at = max(self.fresh_at or 0.0, at)

@@ -1,7 +1,7 @@
 """Recovery of a voter that may have forgotten acknowledged entries or votes.
 
-It casts no vote and does not stand for election until it has everything that it can ever have promised. Its leader
-tells it when that is so. This module has both sides.
+It neither votes nor stands for election until it has everything that it can ever have acknowledged. The leader
+determines that point and notifies it. This module implements both sides.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class _Goal:
-    """When a recovering voter has caught up: all others have answered read round `number`, it has applied `index`."""
+    """The conditions for ending a voter's recovery: all other voters have acknowledged round `number` of
+    append_entries, and it has applied `index`.
+    """
 
     number: int
     index: int
@@ -27,7 +29,7 @@ class _Goal:
 
 @dataclass(frozen=True)
 class _End:
-    """What the leader of a term has named as the end of this voter's recovery."""
+    """The log index at which this voter's recovery ends, as announced by the leader of `term`."""
 
     term: int
     index: int
@@ -35,7 +37,10 @@ class _End:
 
 
 class VoterRecovery:
-    """`tell_goals` runs in every tick of a leader, `caught_up_with` in every tick of a voter."""
+    """Decides when a recovering voter may vote again, on both that voter and the leader.
+
+    The leader calls `set_goals` and `tell_goals` regularly, and each voter polls `caught_up_with`.
+    """
 
     def __init__(self, status: Status, mailbox: Mailbox) -> None:
         self._status = status
@@ -49,18 +54,20 @@ class VoterRecovery:
     # -- the recovering voter -------------------------------------------------------------------------------------
 
     def begin(self, why: str) -> None:
-        """Recover from now on. The caller commits before any peer learns of it."""
+        """Put this voter into recovery. The caller must commit that to disk before any peer learns of it."""
         logger.error("this peer must recover before it votes again: %s", why)
         self._status.begin_recovery()
 
     def _on_caught_up(self, peer: str, message: CaughtUp) -> None:
-        """The leader names the index at which this voter has caught up."""
+        """Record the log index at which, according to the current leader, this voter's recovery ends."""
         status = self._status
         if status.recovering and message["term"] == status.term and peer == status.leader:
             self._end = _End(message["term"], message["index"], peer)
 
     def caught_up_with(self) -> str | None:
-        """The leader whose index was reached in its term; None: not yet."""
+        """Return the leader's name if this recovering voter has applied the index that the leader set in the current
+        term. Otherwise return None.
+        """
         status = self._status
         end = self._end
         if end is None or not status.recovering:
@@ -71,33 +78,38 @@ class VoterRecovery:
         return end.leader if status.applied >= end.index else None
 
     def end(self) -> None:
-        """This voter votes again, with the commit of this tick."""
+        """End this voter's recovery, so that it votes again. The change is durable with this tick's commit."""
         logger.warning("caught up at index %d: this peer votes again", self._status.applied)
         self._end = None
         self._status.end_recovery()
 
     def _forget_goals(self) -> None:
-        """What other voters have confirmed so far was to another leader, or by another set of voters."""
+        """Drop all recovery targets, because the confirmations so far belong to another leadership or set of voters."""
         self._goals.clear()
 
     # -- its leader -----------------------------------------------------------------------------------------------
 
     def forget_goal(self, peer: str) -> None:
-        """This peer doesn't recover, or begins anew. A goal that is left would end its next recovery too early."""
+        """Drop the recovery target of a peer that is not recovering or has reconnected. A leftover target would end its
+        next recovery too early.
+        """
         self._goals.pop(peer, None)
 
     def set_goals(self, number: int, index: int) -> None:
-        """Let recovering voters without a goal end their recovery after read round `number`, at `index`."""
+        """Give each connected recovering voter a target, unless it has one: the other voters must acknowledge round
+        `number`, and it must apply `index`.
+        """
         for peer in self._status.connected:
             if peer in self._status.recovering_peers:
                 self._goals.setdefault(peer, _Goal(number, index))
 
     def tell_goals(self, echoed: Callable[[str], int]) -> None:
-        """Tell a recovering voter its index, once every other voter has confirmed this leader since the goal was set.
+        """Send a recovering voter its target index, once every other voter has confirmed this leader since the target
+        was set.
 
-        `echoed(peer)` is the latest read round that a voter has answered. No other voter can then be a candidate or a
-        leader of a higher term which holds a vote, or relies on an acknowledgement, that the recovering voter has
-        forgotten. So this leader has everything that it ever promised.
+        `echoed(peer)` returns the latest read round that a voter has acknowledged. No other voter can then be a
+        candidate or a leader of a higher term which holds a vote, or relies on an acknowledgement, that the recovering
+        voter has forgotten. So this leader has everything that the recovering voter ever promised.
         """
         for peer, goal in list(self._goals.items()):
             if all(echoed(other) >= goal.number for other in self._status.others if other != peer):

@@ -1,4 +1,5 @@
-"""The scrub: all rows of this peer's state are read again, slowly all the time, or at full speed for an operator.
+"""The scrub, which checks all rows of this peer's state for corruption: slowly in the background, or at full speed at
+an operator's request.
 
 The steps run between two ticks, on the owner's open transaction; no read transaction pins pages across them.
 """
@@ -24,7 +25,10 @@ _SLICE_ROWS = 10
 
 
 class Scrubber:
-    """Call `tick` at least once per timer period. `found(sentence)` is called for damage, as soon as it is read."""
+    """Checks the state's rows for corruption in small steps.
+
+    Call `tick` at least once per timer period. `found(message)` is called as soon as a step finds corruption.
+    """
 
     def __init__(
         self,
@@ -49,7 +53,7 @@ class Scrubber:
         self.begun = self.finished = 0
 
     def hurry(self) -> int:
-        """Read all rows now, unless that is under way. Returns the number of the pass."""
+        """Start a full-speed scrub pass, unless one is running. Return the number of the pass."""
         if not (self._fast and self._pass is not None):
             self._drop()
             self._fast = True
@@ -59,7 +63,7 @@ class Scrubber:
 
     @property
     def hurries(self) -> bool:
-        """Whether each `tick` takes a step."""
+        """Whether a full-speed pass is running, which takes a step in every `tick`."""
         return self._fast
 
     def tick(self) -> None:
@@ -84,7 +88,9 @@ class Scrubber:
         self._store.watch_rows(None)
 
     def _step(self) -> bool:
-        """One step; True when the pass is over, also after an error that would stop every further step."""
+        """Check the next rows and report corruption. Return whether the pass is over, which a read error also
+        causes.
+        """
         running = self._pass
         limits = self._limits
         assert running is not None
@@ -118,8 +124,11 @@ class Scrubber:
         self._step_at = now() + self._timing.scrub_pass_s
 
     def status(self) -> dict[str, Any]:
-        """`pass` and `finished` are numbers of passes since the start; `findings` are of the current pass or the
-        last."""
+        """Return the scrub's progress for status output.
+
+        `pass` and `finished` are pass numbers since the process started. `findings` are those of the current pass, or
+        of the last pass if the current one has none.
+        """
         running = self._pass
         return {
             "running": running is not None,

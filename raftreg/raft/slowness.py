@@ -12,7 +12,7 @@ from typing import NamedTuple
 from raftreg.raft.clock import now
 
 SAMPLES = 5
-"""A voter is slow after so many slow samples in a row, of about a second each."""
+"""The number of consecutive slow samples, of about a second each, after which a voter counts as slow."""
 # A starved voter takes samples rarely, so a longer one counts twice. A single pause still isn't enough.
 _LONG_SAMPLE_S = 2.0
 # A slow voter runs for less than a quarter of the time, a quick voter for more than three quarters. The gap is wide
@@ -20,19 +20,22 @@ _LONG_SAMPLE_S = 2.0
 _SLOW_SHARE = 0.75
 _QUICK_SHARE = 0.25
 RESIGNED_S = 60.0
-"""A voter that gave up leadership for a fault of its own is not preferred for this time. It may look healthy only
-because it has less to do."""
+"""How long a voter is avoided as leader after it gave up leadership for a fault of its own. It may look healthy only
+because it has less to do.
+"""
 
 
 class Report(NamedTuple):
-    """What a voter tells the others about its speed. `blocked_share` is that of its worst recent sample."""
+    """A voter's report of its fitness to lead. `blocked_share` is the fraction of time for which its event loop was
+    blocked in its worst recent sample.
+    """
 
     blocked_share: float
     has_resigned: bool
 
 
 class Slowness:
-    """The recent samples of this voter, and the latest reports of the others."""
+    """Tracks for what fraction of the time the event loops of this voter and of the others are blocked."""
 
     def __init__(self) -> None:
         self._shares = deque([0.0] * SAMPLES, maxlen=SAMPLES)
@@ -42,7 +45,9 @@ class Slowness:
         self._reports: dict[str, Report] = {}
 
     def sample(self, blocked_s: float) -> None:
-        """End a sample. `blocked_s` is the total since the start of the process."""
+        """Record for what fraction of the time since the last call the event loop was blocked. `blocked_s` is the total
+        blocked time since the process started.
+        """
         elapsed_s = now() - self._sampled_at
         if elapsed_s > 0:
             self._shares.append(min(1.0, (blocked_s - self._blocked_s) / elapsed_s))
@@ -52,7 +57,7 @@ class Slowness:
         self._blocked_s = blocked_s
 
     def record_resignation(self) -> None:
-        """Tell the others for `RESIGNED_S` that this voter should not lead."""
+        """Record that this voter gave up leadership. For `RESIGNED_S`, its reports state that it should not lead."""
         self._resigned_until = now() + RESIGNED_S
 
     def record_report(self, voter: str, report: Report) -> None:
@@ -75,12 +80,14 @@ class Slowness:
         return any(report.has_resigned for report in self._reports.values())
 
     def quick_voters(self) -> list[str]:
-        """Return the other voters that are hardly blocked, the quickest first. Releases up to 0.4.0 don't report."""
+        """Return the other voters whose event loops are rarely blocked, the least blocked first. Releases up to 0.4.0
+        send no such reports and are left out.
+        """
         quick = (voter for voter, report in self._reports.items() if report.blocked_share < _QUICK_SHARE)
         return sorted(quick, key=self._reports.__getitem__)
 
     def is_blocked(self, voter: str) -> bool:
-        """Whether another voter has reported a slow sample."""
+        """Return whether a voter reports that its event loop was blocked for most of a recent sample."""
         return voter in self._reports and self._reports[voter].blocked_share >= _SLOW_SHARE
 
     def has_resigned(self, voter: str) -> bool:

@@ -1,7 +1,7 @@
-"""The spool: the one snapshot file of a leader. It exists from the first need of it until no peer was served for a
-while.
+"""The spool: the single snapshot file from which a leader serves lagging peers.
 
-A process of its own writes it (`snapshot_copy`), and peers are served from it while it is still being written.
+It is created on demand, and deleted when no peer has needed it for a while. A separate process writes it
+(`snapshot_copy`), and peers are served from it while it is still being written.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ from raftreg.storage.view import DamagedRecord, View
 
 logger = logging.getLogger(__name__)
 
-# After a look at a full disk, which costs nothing. Without a majority, no write is committed until the copy is sent.
+# The retry interval when the disk is too full for a copy. The check is cheap, and if the majority needs the lagging
+# peer, no write is committed until the copy is sent.
 _LOOK_AGAIN_S = 1.0
 
 
@@ -82,14 +83,15 @@ class SpoolReader:
     """Reads the chunks of a spool one after the other."""
 
     def __init__(self, spool: Spool, sequence: int = 0) -> None:
-        """Begins at a chunk that was read from this spool before, or at the first one."""
+        """Open the spool at chunk `sequence` if that chunk was read before, and otherwise at the first chunk."""
         self.spool = spool
         self._file: BinaryIO = spool.path.open("rb")
         if 0 < sequence < len(spool.offsets):
             self._file.seek(spool.offsets[sequence])
 
     def take(self) -> tuple[Chunk, bool] | None:
-        """The next chunk, and whether it is the last; None: it is not written yet. Raises Malformed, OSError.
+        """Return the next chunk and whether it is the last, or None if it is not written yet. Raises Malformed,
+        OSError.
 
         The newest chunk of an incomplete copy is held back, since it is not known whether it is the last.
         """
@@ -103,7 +105,7 @@ class SpoolReader:
             return None
         chunk = read_chunk(self._file)
         assert chunk is not None
-        check(chunk)  # the receiver would refuse a damaged chunk and ask for it again, forever
+        check(chunk)  # the receiver would refuse a corrupt chunk and request it again, forever
         if chunk.sequence == len(self.spool.offsets):
             self.spool.offsets.append(offset)
         return chunk, end == written
@@ -113,9 +115,9 @@ class SpoolReader:
 
 
 class SpoolKeeper:
-    """Starts a copy when one is wanted, and follows it to its end.
+    """Creates the leader's snapshot file (the spool) on demand, monitors the copying, and deletes the unused file.
 
-    `trouble` is why the last copy failed, `damage` what a copy has found to be wrong with this peer's own data.
+    `trouble` is why the last copy failed, and `damage` is the corruption that a copy has found in this peer's own data.
     `applied_index(view)` returns the log index that a state has applied. With `threaded=False`, for simulations, or
     without `copy_module` the state is copied within `after_commit`. `on_end` is called before the file of a spool is
     deleted.
@@ -152,9 +154,10 @@ class SpoolKeeper:
                 leftover.unlink()
 
     def ready(self, first_index: int, *, for_slow_link: bool = False) -> Spool | None:
-        """A spool that the log continues. None: there is none yet, and a copy is wanted.
+        """Return the snapshot file if a log that begins at `first_index` can continue it.
 
-        A copy `for_slow_link` has small chunks.
+        Otherwise return None, and request a new copy unless one is starting or has just failed. A copy `for_slow_link`
+        has small chunks.
         """
         spool = self._spool
         if spool is not None and not spool.failed:
@@ -170,7 +173,9 @@ class SpoolKeeper:
         return None
 
     def after_commit(self) -> None:
-        """Start a wanted copy. Call it right after a commit, so that state and log agree."""
+        """Start copying the state to a snapshot file, if one was requested. Call it right after a disk commit, so that
+        state and log agree.
+        """
         chunk_bytes = self._wanted_chunk_bytes
         if chunk_bytes is None:
             return
@@ -224,7 +229,9 @@ class SpoolKeeper:
             reader.close()
 
     def follow(self, in_use: bool) -> None:
-        """Once a tick: follow a running copy, and drop a spool that was not in use for `snapshot_resume_s`."""
+        """Poll the running copy, or delete a snapshot file that was unused for `snapshot_resume_s`. Call it once per
+        tick.
+        """
         spool = self._spool
         if spool is None:
             return
@@ -256,8 +263,9 @@ class SpoolKeeper:
         logger.info("copied a snapshot of index %d in %.1f s", spool.index, now() - spool.since)
 
     def fail(self, why: str, retry_s: float | None = None) -> None:
-        """This copy failed. The waiting peer asks again, and a new copy starts after `retry_s`, by default
-        `snapshot_retry_s`."""
+        """Record why the snapshot copy failed, and delete its file. A waiting peer triggers a new copy after `retry_s`,
+        by default `snapshot_retry_s`.
+        """
         if why != self.trouble:
             logger.error("%s", why)
         self.trouble = why
@@ -265,7 +273,9 @@ class SpoolKeeper:
         self.drop()
 
     def _found_damage(self, what: str) -> None:
-        """A damaged state is not sent to others; a waiting peer gets a snapshot from another leader."""
+        """Record that copying found the state corrupt, and discard the copy. The waiting peer gets its snapshot from
+        another leader.
+        """
         self.damage = f"a copy of it for another peer failed: {what}"
         self.fail(self.damage)
 

@@ -45,20 +45,22 @@ logger = logging.getLogger(__name__)
 _ABANDONED_MAX = 4  # half-installed snapshots that wait for deletion; more would use up the named databases
 _CHUNKS_PER_TICK = 8  # per peer; a tick with more would delay commits and heartbeats
 _COMPACTION_PERIOD_S = 1.0  # while a served peer needs the log, each compaction costs more than it frees
-# Deleted in one tick. All peers compact at the same entry, and old ones may have to be read from the disk first: 20,000
-# took longer than an election timeout.
+# The most entries that one tick deletes. All peers compact at the same entry, and old entries may have to be read from
+# disk first: 20,000 took longer than an election timeout.
 COMPACTED_ENTRIES_MAX = 500
 T = TypeVar("T")
 
 
 class Fatal(Protocol):
-    """Ends the process."""
+    """A callback that ends the process after an unrecoverable error."""
 
     def __call__(self, reason: str) -> None: ...
 
 
 class Rebase(NamedTuple):
-    """What pysyncobj expects of an installed snapshot: the log then begins with the last two entries that it covers."""
+    """The result that pysyncobj expects from `deserialize`. It restarts its log with `previous` and `last`, the last
+    two entries that the snapshot covers.
+    """
 
     data: None
     last: LogEntry
@@ -68,7 +70,7 @@ class Rebase(NamedTuple):
 
 @dataclass
 class _Sender:
-    """One peer's place in the spool."""
+    """A snapshot transfer to one peer: its read position in the file, and the chunks that this tick may still send."""
 
     reader: SpoolReader
     chunks_left: int = _CHUNKS_PER_TICK
@@ -76,14 +78,15 @@ class _Sender:
 
 @dataclass
 class _Served:
-    """A peer from its first need of a snapshot until it has caught up; the log is kept from `needs` on."""
+    """A peer that needs a snapshot or is catching up after one. The log is kept for it from index `needs`."""
 
     needs: int
     lost_at: float | None = None
 
 
 class Snapshots:
-    """Replaces pysyncobj's Serializer; its six camelCase methods and `serialize` are called by pysyncobj.
+    """Sends and installs snapshots and decides on log compaction, in place of pysyncobj's Serializer. pysyncobj calls
+    `serialize`, `deserialize` and the camelCase methods.
 
     `applied_index(view)` returns the log index that a state has applied; `buffered(peer)` the bytes waiting in the link
     to a peer. `fatal` ends the process: pysyncobj would swallow an exception here and acknowledge a snapshot that was
@@ -133,23 +136,25 @@ class Snapshots:
 
     @property
     def damage(self) -> str | None:
-        """What a copy has found to be wrong with this peer's own data; None: nothing."""
+        """The corruption that copying a snapshot has found in this peer's own data, or None."""
         return self.spool.damage
 
     @property
     def are_served(self) -> bool:
-        """Whether a peer needs a snapshot of this one, or has not caught up after it."""
+        """Whether another peer needs a snapshot from this peer, or is still catching up after one."""
         return bool(self._served)
 
     @property
     def trouble(self) -> str | None:
-        """Why a peer that needs a snapshot does not get it; None: there is no such peer."""
+        """The reason why a peer that needs a snapshot does not get it, or None."""
         return self.spool.trouble or self._trouble
 
     # -- log compaction -------------------------------------------------------------------------------------------
 
     def compaction_due(self) -> bool:
-        """Whether the log exceeds what is kept for lagging peers by one step of compaction, or is twice as large."""
+        """Return whether to compact the log: it exceeds `log_keep_entries` by one compaction step, or has twice
+        `log_keep_bytes`. Compaction is throttled while a snapshot's receiver needs the log.
+        """
         kept = self._limits.log_keep_entries
         too_long = (
             len(self._journal) > kept + min(kept, COMPACTED_ENTRIES_MAX)
@@ -160,8 +165,9 @@ class Snapshots:
         return now() - self._compacted_at >= _COMPACTION_PERIOD_S
 
     def serialize(self, _data: object, id_: int) -> None:
-        """pysyncobj asks for a dump up to log index `id_`. The state is durable already, so only the log is
-        compacted."""
+        """Choose how far to compact the log when pysyncobj requests a dump up to index `id_`. No dump is written,
+        because the state is already in LMDB.
+        """
         kept = self._oldest_to_keep(id_)
         needed = self._needed_from()
         first = self._journal.first_index
@@ -171,7 +177,9 @@ class Snapshots:
             self._compacted_at = now()
 
     def _oldest_to_keep(self, newest: int) -> int:
-        """The oldest entry that is kept for peers that lag, by number and by bytes; at most `newest`."""
+        """Return the oldest log index that `log_keep_entries` and `log_keep_bytes` retain for lagging peers, at most
+        `newest`.
+        """
         journal = self._journal
         index = max(min(newest, journal.last_index - self._limits.log_keep_entries), journal.first_index)
         sizes = [len(entry.command) for entry in journal[index - journal.first_index :]]
@@ -184,8 +192,11 @@ class Snapshots:
         return index
 
     def _needed_from(self) -> int | None:
-        """The oldest entry that a served peer still needs, or None. When the log has grown above its limit, serving
-        ends."""
+        """Return the oldest log index that a snapshot's receiver still needs, or None.
+
+        First give up on peers that have been disconnected for too long, and on all if the log exceeds
+        `log_serving_bytes_max`.
+        """
         at = now()
         for peer, served in list(self._served.items()):
             if served.lost_at is not None and at - served.lost_at > self._limits.snapshot_resume_s:
@@ -195,7 +206,9 @@ class Snapshots:
         return min((served.needs for served in self._served.values()), default=None)
 
     def _give_up_serving(self) -> None:
-        """The entries after the snapshots under way are about to be compacted, so those peers need a new one."""
+        """Abort all snapshot transfers, because the entries after the snapshot are about to be compacted. The receivers
+        will need a new snapshot.
+        """
         self._trouble = (
             f"{', '.join(sorted(self._served))} took so long over a snapshot that the log grew above "
             f"limits.log_serving_bytes_max ({self._limits.log_serving_bytes_max}); it starts again. Let writers wait, "
@@ -207,7 +220,9 @@ class Snapshots:
         self.spool.drop()
 
     def checkSerializing(self) -> tuple[int, int | None]:
-        """(SUCCESS, new first log index) once after `serialize`."""
+        """Report to pysyncobj how far to compact the log: return (SUCCESS, new first index) once after each
+        `serialize`.
+        """
         if self._compact_to is None:
             return SERIALIZER_STATE.NOT_SERIALIZING, None
         index = self._compact_to
@@ -217,8 +232,11 @@ class Snapshots:
     # -- peers ----------------------------------------------------------------------------------------------------
 
     def heard(self, peer: str, held: Held | None, matches: int | None, *, is_slow: bool) -> None:
-        """A follower has acknowledged on its current link: what it holds of a snapshot, and up to where its log
-        matches. `is_slow`: the acknowledgement was late."""
+        """Record a follower's acknowledgement, and stop keeping the log for it once it has nearly caught up.
+
+        `held` is its progress in a snapshot, and `matches` the index up to which its log matches. `is_slow` means that
+        the acknowledgement was late.
+        """
         self._heard[peer] = held, is_slow
         served = self._served.get(peer)
         if matches is None or (served is None and peer not in self._given_up):
@@ -232,19 +250,23 @@ class Snapshots:
             self._trouble = None
 
     def _is_close(self, index: int) -> bool:
-        """Whether a peer that has the log up to `index` needs at most half of the entries that are kept anyway."""
+        """Return whether a peer that has the log up to `index` needs at most half of the entries that are kept
+        anyway.
+        """
         missing = self._journal.last_index - index
         missing_bytes = missing * self._journal.bytes // len(self._journal)
         return 2 * missing <= self._limits.log_keep_entries and 2 * missing_bytes <= self._limits.log_keep_bytes
 
     def peer_lost(self, peer: str) -> None:
-        """The link to a peer broke. It may get the rest when it is back within `snapshot_resume_s`."""
+        """Record that the link to a peer broke. Its snapshot transfer can resume within `snapshot_resume_s`."""
         self._heard.pop(peer, None)
         if peer in self._served:
             self._served[peer].lost_at = now()
 
     def stop_serving(self) -> None:
-        """Leadership was lost or gained. Spool and log are kept for a while, in case this peer leads again."""
+        """Stop sending snapshots, as after a change of role. The snapshot file and the log are kept for a while, in
+        case this peer leads again.
+        """
         self._close_senders()
         for peer in list(self._served):
             self.peer_lost(peer)
@@ -253,7 +275,7 @@ class Snapshots:
     # -- sending --------------------------------------------------------------------------------------------------
 
     def getTransmissionData(self, node: Any) -> Transmission | None:
-        """The next chunk for a peer, or None: not ready yet, or the link is full."""
+        """Return the next snapshot chunk for a peer, or None if no chunk is ready or no more may be sent now."""
         try:
             sender = self._senders.get(node.id) or self._begin_sending(node.id)
             if sender is None or sender.chunks_left == 0:
@@ -287,7 +309,7 @@ class Snapshots:
         return sender
 
     def is_sending(self, peer: str) -> bool:
-        """Whether a snapshot transfer to this peer is in progress."""
+        """Return whether a snapshot transfer to this peer is in progress."""
         return peer in self._senders
 
     def index_sent(self, peer: str) -> int:
@@ -295,14 +317,16 @@ class Snapshots:
         return self._served[peer].needs
 
     def begin_tick(self) -> None:
-        """Each tick may send a bounded number of chunks."""
+        """Reset each transfer's limit of chunks per tick, poll the snapshot copy, and abandon a stalled incoming
+        snapshot.
+        """
         for sender in self._senders.values():
             sender.chunks_left = _CHUNKS_PER_TICK
         self.spool.follow(in_use=bool(self._served))
         self._forget_unfinished()
 
     def cancel(self, peer: str) -> None:
-        """The link to a peer broke, or it needs no snapshot."""
+        """Stop sending a snapshot to a peer whose link broke or that no longer needs it."""
         self._close_sender(peer)
 
     def cancelTransmisstion(self, node: Any) -> None:
@@ -318,7 +342,9 @@ class Snapshots:
             self._close_sender(peer)
 
     def after_commit(self) -> None:
-        """What was received is durable; a copy for a lagging peer may start."""
+        """Reset the count of uncommitted snapshot bytes, and start a requested snapshot copy. Call it after each disk
+        commit.
+        """
         self._uncommitted_bytes = 0
         self.spool.after_commit()
 
@@ -330,7 +356,7 @@ class Snapshots:
     # -- receiving ------------------------------------------------------------------------------------------------
 
     def held(self) -> Held | None:
-        """What this peer has of a snapshot that is not complete."""
+        """Return this peer's progress in receiving a snapshot, or None if it is not receiving one."""
         incoming = self._incoming
         return None if incoming is None else Held(incoming.snapshot_id, incoming.next_sequence)
 
@@ -344,7 +370,8 @@ class Snapshots:
         self._store.abandon_install()
 
     def setTransmissionData(self, data: Any) -> bool:
-        """Take one chunk; True when the whole snapshot has arrived intact and `deserialize` may install it.
+        """Store one received chunk. Return whether the whole snapshot has arrived intact, so that `deserialize` may
+        install it.
 
         After a missing chunk, a wrong checksum, or for a snapshot that is not newer than the applied state, the rest is
         ignored. The leader starts again when the next append_entries does not fit.
@@ -370,7 +397,7 @@ class Snapshots:
         return False
 
     def _is_newer(self, index: int) -> bool:
-        """Whether a snapshot that ends at `index` has entries that are not applied here yet."""
+        """Return whether a snapshot that ends at `index` has entries that are not applied here yet."""
         return index > self._applied_index(self._store.view())
 
     def _take(self, incoming: Content, chunk: Chunk) -> bool:
@@ -409,6 +436,9 @@ class Snapshots:
         return False
 
     def _guarded(self, step: Callable[[], T]) -> T:
+        """Run a step of a snapshot installation. End the process on any error but Malformed, since pysyncobj would
+        swallow it.
+        """
         try:
             return step()
         except Malformed:
@@ -418,7 +448,9 @@ class Snapshots:
             raise
 
     def deserialize(self) -> Rebase:
-        """Make the received generation current; pysyncobj then rebases the log on the two entries."""
+        """Make the received snapshot the current state. Return its last two entries, with which pysyncobj restarts the
+        log.
+        """
         incoming = self._incoming
         if incoming is None:
             self._fatal("a snapshot was to be installed that has not arrived")

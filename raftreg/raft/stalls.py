@@ -1,16 +1,18 @@
-"""Time in which this peer ran no tick. It could hear nothing then, so that time is no silence of the others."""
+"""Measures the time in which this peer ran no tick. It could receive nothing then, so that time must not count towards
+its timeouts for other peers.
+"""
 
 from __future__ import annotations
 
 from raftreg.config import Timing
 from raftreg.raft.clock import now
 
-# An idle follower rests for one and a half.
+# An idle follower waits for 1.5 heartbeat periods between ticks.
 _USUAL_HEARTBEATS = 2
 
 
 class Stalls:
-    """A stall is the time from the start of one tick to that of the next, beyond two heartbeats."""
+    """Measures stalls: the time by which the interval between the starts of two ticks exceeds two heartbeat periods."""
 
     def __init__(self, timing: Timing) -> None:
         self._usual_s = _USUAL_HEARTBEATS * timing.heartbeat_s
@@ -19,16 +21,16 @@ class Stalls:
 
     @property
     def present_s(self) -> float:
-        """For how long the next tick is overdue. Any thread may ask."""
+        """The seconds by which the next tick is overdue. Any thread may read it."""
         return max(0.0, now() - self._begins_at)
 
     @property
     def total_s(self) -> float:
-        """All stalls since the start, with the present one."""
+        """The total duration of all stalls since the process started, including the current one."""
         return self._ended_s + self.present_s
 
     def end(self) -> float:
-        """A tick begins. Returns by how much it is overdue."""
+        """Record the start of a tick, which ends any stall. Return the seconds by which the tick was overdue."""
         at = now()
         seconds = max(0.0, at - self._begins_at)
         self._begins_at = at + self._usual_s

@@ -1,4 +1,4 @@
-"""What the parts of a Raft node know of it: identity, log, term, role and links."""
+"""The state that the components of a Raft node share: identity, log, term, role and links."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from raftreg.storage.store import Store
 
 
 class Status:
-    """One node as its own parts see it. `connected` are the other voters with an open link in both directions, also
-    those that this node does not know as voters yet.
+    """The identity, log, term, role and links of one Raft node, shared by its components.
 
-    `recovering` is true while this voter may have forgotten promises. `recovering_peers` are the voters for which a
-    leader knows the same.
+    `connected` are the other voters with an open link in both directions, including peers that this node does not know
+    as voters yet. `recovering` is true while this voter may have lost votes or acknowledged entries. `recovering_peers`
+    are the voters of which a leader knows the same.
     """
 
     def __init__(
@@ -30,7 +30,9 @@ class Status:
         self.name = store.identity.peer
         self.connected: set[str] = set()
         self.incarnations: dict[str, int] = {}
-        """Which machine of a name has said hello last."""
+        """The incarnation in each peer's last accepted hello. It distinguishes machines that have used the same
+        name.
+        """
         self.recovering = store.recovering()
         self.recovering_peers: set[str] = set()
         self._said_to_recover: set[str] = set()
@@ -40,7 +42,7 @@ class Status:
 
     @property
     def voters(self) -> frozenset[str]:
-        """The voters that this node counts, with itself if it is one."""
+        """The voters of the membership in effect, including this node if it votes."""
         return self.members.effect.voters
 
     @property
@@ -61,17 +63,17 @@ class Status:
 
     @property
     def leader(self) -> str | None:
-        """Name of the leader as far as this node knows; None after an election timeout without a message of it."""
+        """The name of the known leader. None if there is none, or if it has been silent for an election timeout."""
         silent = not self.core.is_leader and self._is_leader_silent()
         return None if silent else self.core.leader
 
     def _is_leader_silent(self) -> bool:
-        is_recent = now() - self._leader_heard_at < self._pace.configured_max_s  # nearly always, and quick to find out
+        is_recent = now() - self._leader_heard_at < self._pace.configured_max_s  # nearly always true, and cheap
         return not is_recent and self.leader_silence_s >= self._pace.election_max_s
 
     @property
     def leader_silence_s(self) -> float:
-        """Seconds since the last message of a leader, without the stalls of this node."""
+        """The seconds since the last message from a leader, excluding time in which this node itself was stalled."""
         return now() - self._pace.stalls.present_s - self._leader_heard_at
 
     @property
@@ -87,8 +89,8 @@ class Status:
         return self.core.commit_index
 
     def has_applied_own_term(self) -> bool:
-        """Whether this is a leader whose state includes every committed entry. A new leader has them in its log, but
-        not in its state before its first own entry is applied."""
+        """Return whether this is a leader whose state includes every committed entry. A new leader has them in its log,
+        but not in its state before its first own entry is applied."""
         return self.core.is_leader and self.core.applied >= self.core.noop_index
 
     def is_voter(self, peer: str) -> bool:
@@ -96,21 +98,24 @@ class Status:
         return member is not None and member.votes and peer != self.name and not self.is_namesake(peer)
 
     def is_namesake(self, peer: str) -> bool:
-        """Whether the machine that was last linked under the name of this voter or learner is another one: one of the
-        two was removed."""
+        """Return whether the machine that last connected as `peer` differs from the member with that name. If so, one
+        of the two was removed and its name reused.
+        """
         incarnation = self.members.effect.members[peer].incarnation
         return self.incarnations.get(peer, incarnation) != incarnation
 
     def may_stand(self) -> bool:
-        """Whether this node may ask for votes: it counts itself, as a voter whose promises are complete."""
+        """Return whether this node may stand for election: it is a voter and is not recovering."""
         return self.name in self.voters and not self.recovering
 
     def is_linked(self, peer: str) -> bool:
-        """Whether a message can be sent to this voter or observer."""
+        """Return whether a message can be sent to this voter or observer."""
         return peer in self.connected or peer in self.observers
 
     def holds(self, peer: str, index: int) -> bool:
-        """Whether a leader knows that a voter is connected, does not recover and has the log up to `index`."""
+        """Return whether this node leads and knows that a voter is connected, is not recovering and has the log up to
+        `index`.
+        """
         return (
             peer in self.connected
             and peer not in self.recovering_peers
@@ -119,23 +124,27 @@ class Status:
         )
 
     def is_known_to_recover(self, voter: str) -> bool:
-        """Whether this voter recovers, or has said so within about a second; for operators and their changes."""
+        """Return whether a voter is recovering. For another voter this relies on its latest report, sent once a second,
+        and is meant for status output and operators' changes.
+        """
         return self.recovering if voter == self.name else voter in self._said_to_recover
 
     # -- changes --------------------------------------------------------------------------------------------------
 
     def heard_leader(self) -> None:
-        """A message of the leader of the current term has arrived."""
+        """Record that a message from the leader of the current term has arrived."""
         self._leader_heard_at = now()
 
     def leader_ended(self) -> None:
-        """The leader's process has ended: that says as much as the longest election timeout without a message."""
+        """Treat the leader as silent for the longest election timeout, because its process has ended."""
         self._leader_heard_at = min(
             self._leader_heard_at, now() - self._pace.stalls.present_s - self._pace.election_max_s
         )
 
     def excuse_silence(self, seconds: float) -> None:
-        """This node has not listened for so long: its timeouts for the others end that much later."""
+        """Postpone the timeouts for other peers by `seconds`, during which this node was stalled and could not
+        receive.
+        """
         core = self.core
         self._leader_heard_at = min(now(), self._leader_heard_at + seconds)
         core.set_election_deadline(min(core.election_deadline + seconds, now() + self._pace.election_max_s))
@@ -143,16 +152,18 @@ class Status:
             core.set_heard_from(voter, min(now(), core.heard_from(voter) + seconds))
 
     def note_recovery(self, voter: str, recovering: bool) -> None:
-        """A linked voter has said whether it recovers."""
+        """Record a connected voter's report of whether it is recovering."""
         (self._said_to_recover.add if recovering else self._said_to_recover.discard)(voter)
 
     def begin_recovery(self) -> None:
-        """This voter casts no vote and does not stand for election. Durable with the next commit."""
+        """Mark this voter as recovering, so that it neither votes nor stands for election. The mark is durable with the
+        next commit.
+        """
         self.recovering = True
         self.store.put_recovering(True)
 
     def end_recovery(self) -> None:
-        """This voter votes again. Durable with the next commit."""
+        """Mark this voter as recovered, so that it votes again. The mark is durable with the next commit."""
         self.recovering = False
         self.store.put_recovered(self.term, self.applied)
         self.store.put_recovering(False)

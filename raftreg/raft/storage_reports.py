@@ -1,4 +1,5 @@
-"""Which voters are out of space. The cluster accepts growth while a majority can store it.
+"""Tracks which voters are out of disk space. The cluster accepts writes that grow the state while a majority can store
+them.
 
 A full minority goes on storing entries in its reserve. When a write to its disk fails, its process ends like after any
 failed write, and it catches up when it is started with free space.
@@ -24,7 +25,7 @@ class _Report(NamedTuple):
 
 
 class StorageReports:
-    """Exchanges reports with all voters, so that a new leader knows them at once."""
+    """Exchanges reports of free disk space with all voters, so that a new leader has them at once."""
 
     def __init__(self, status: Status, mailbox: Mailbox) -> None:
         self._status = status
@@ -36,7 +37,9 @@ class StorageReports:
         mailbox.register("storage", self._on_report)
 
     def report(self, refusal: str | None) -> None:
-        """Tell the voters why this one is out of space, or None. Call it every second: a report may be lost."""
+        """Send this peer's free disk space to the voters. `refusal` explains why it is out of space, or is None. Call
+        it every second, since a report may be lost.
+        """
         self.own = refusal
         free_bytes = self._status.store.free_disk_bytes()
         self._own_report = StorageReport(type="storage", refusal=refusal, free_bytes=free_bytes)
@@ -44,12 +47,14 @@ class StorageReports:
             self.tell(voter)
 
     def tell(self, voter: str) -> None:
-        """Send the latest report to one voter."""
+        """Send this peer's latest disk space report to one voter."""
         if self._own_report is not None:
             self._mailbox.say_now(voter, self._own_report)
 
     def has_space(self, voter: str) -> bool:
-        """Whether another voter reports free space. Releases up to 0.4.0 don't; as leaders they need it everywhere."""
+        """Return whether another voter currently reports free disk space. Releases up to 0.4.0 never do; as leaders
+        they require free space on every voter.
+        """
         return self._is_current(voter) and self._reports[voter].refusal is None and self._reports[voter].free_bytes > 0
 
     def of_others(self) -> dict[str, str]:
@@ -61,7 +66,9 @@ class StorageReports:
         }
 
     def refusal(self) -> str | None:
-        """Return why growth must be refused: a voter is out of space, and there is no quorum without it."""
+        """Return why writes that grow the state must be refused, or None. They are refused if voters are out of space
+        and there is no quorum without them.
+        """
         full = self.of_others()
         if self.own is not None:
             full = {self._status.name: self.own, **full}

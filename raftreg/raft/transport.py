@@ -46,7 +46,7 @@ _VOTING = frozenset({"request_vote", "response_vote"})
 
 
 class Transmissions(Protocol):
-    """The snapshots under way, as far as the transport needs them."""
+    """The methods of `Snapshots` with which the transport tracks and cancels snapshot transfers."""
 
     def cancel(self, peer: str) -> None: ...
 
@@ -60,7 +60,7 @@ class Transmissions(Protocol):
 
 
 class RaftTransport:
-    """Messages from pysyncobj go into the mailbox; messages for it are checked and delivered."""
+    """Applies the safety rules and flow control to the Raft messages that pysyncobj sends and receives."""
 
     def __init__(
         self,
@@ -80,12 +80,12 @@ class RaftTransport:
         self.links_made = 0
         self._round = 0
         self._confirmed_age: float | None = None
-        self._clocks: dict[str, float] = {}  # the latest that each follower has sent
+        self._clocks: dict[str, float] = {}  # the latest clock reading that each follower has sent
         self._echo: int | None = None
-        # Peers that are sent nothing new until they answer, and the index from which on their log is sent then.
+        # Peers that are sent nothing new until they respond, and the log index from which sending then resumes.
         self._held: dict[str, int] = {}
-        # Peers that were sent a heartbeat while they wait for a snapshot. Their answer is a reset, which is no news: if
-        # it led to the next message at once, two of them would keep each other and the leader busy.
+        # Peers that were sent a heartbeat while they wait for a snapshot. They respond with a reset, as expected. If
+        # that triggered the next message at once, two of them would keep each other and the leader busy.
         self._waiting: set[str] = set()
         self._paused: list[str] = []  # until the end of this tick
         self._heartbeat_s = heartbeat_s
@@ -96,7 +96,8 @@ class RaftTransport:
     # -- out ------------------------------------------------------------------------------------------------------
 
     def open_round(self, confirmed_age: float | None) -> int:
-        """Number the append_entries of this tick, and leave out the observers for which none is due.
+        """Return a new round number for this tick's append_entries, and pause the observers for which no message is
+        due.
 
         `confirmed_age`: seconds since a quorum last confirmed this leader.
         """
@@ -108,7 +109,9 @@ class RaftTransport:
         return self._round
 
     def _send(self, peer: str, message: Any) -> bool:
-        """Called by pysyncobj. The message leaves when everything that it promises is durable."""
+        """Adapt a message from pysyncobj and queue it until what it confirms is durable. Return False if it is
+        dropped.
+        """
         if not is_raft_message(message) or (self._status.recovering and message["type"] in _VOTING):
             return False
         sent: RaftMessage = message
@@ -153,7 +156,9 @@ class RaftTransport:
                 self.continue_after_snapshot(peer)
 
     def continue_after_snapshot(self, peer: str) -> None:
-        """Send the entries after the snapshot next. pysyncobj would send the whole log, which doesn't fit."""
+        """Continue replication to a peer with the entries after its snapshot. pysyncobj would send the whole log, which
+        doesn't match the peer's.
+        """
         self._core.set_next_index(peer, self._snapshots.index_sent(peer) + 1)
         self._pause(peer)
 
@@ -169,8 +174,11 @@ class RaftTransport:
             message[SNAPSHOT] = held
 
     def _hold(self, peer: str) -> None:
-        """Nothing more can be sent to this peer now. pysyncobj would ask for it during a whole heartbeat period, so it
-        is told that nothing is due. The peer's next acknowledgement, or its reset after the next heartbeat, resumes."""
+        """Suspend replication to a peer until its next acknowledgement, or its rejection of the next heartbeat.
+
+        The peer's next index is moved past the end of the log. Otherwise pysyncobj would keep trying to send for a
+        whole heartbeat period.
+        """
         self._held.setdefault(peer, self._core.next_index(peer))
         self._core.set_next_index(peer, self._core.last_index() + 1)
 
@@ -188,7 +196,7 @@ class RaftTransport:
         self._paused.append(peer)
 
     def end_tick(self) -> None:
-        """pysyncobj's tick is over: peers that were paused get the rest with the next heartbeat."""
+        """Resume the peers that were paused during pysyncobj's tick. They get the rest with the next heartbeat."""
         paused = self._paused
         self._paused = []
         for peer in paused:
@@ -196,7 +204,9 @@ class RaftTransport:
                 self._core.resume_sending(peer)
 
     def _bounded(self, peer: str, message: AppendEntries) -> AppendEntries:
-        """An append_entries with as many entries as this peer may have unacknowledged; pysyncobj goes on after them."""
+        """Trim an append_entries to the peer's limit of unacknowledged bytes, and make pysyncobj continue after the
+        entries that remain.
+        """
         if "prevLogIdx" not in message:
             return message
         if peer not in self._held and message["entries"]:
@@ -209,7 +219,9 @@ class RaftTransport:
         return self._held_heartbeat(peer, message) if peer in self._held else message
 
     def _held_heartbeat(self, peer: str, message: AppendEntries) -> AppendEntries:
-        """While a peer has unacknowledged entries, a heartbeat fits after what it has and brings no more."""
+        """Turn an append_entries for a peer whose replication is suspended into an empty heartbeat. It follows the last
+        entry sent to that peer, if the log still holds it.
+        """
         previous = self._core.entry(self._held[peer] - 1)
         if previous is None:
             self._waiting.add(peer)
@@ -220,7 +232,8 @@ class RaftTransport:
         return message
 
     def matching_reset(self, next_index: int) -> int:
-        """Where a leader continues after a mismatch: after the entries committed here, which every leader has too.
+        """Return the index from which the leader should resend after a log mismatch. It is at most one past this peer's
+        commit index, since every leader has the committed entries.
 
         Walking back one entry per heartbeat takes minutes, and with two batches under way it never ends.
         """
@@ -229,7 +242,9 @@ class RaftTransport:
     # -- in -------------------------------------------------------------------------------------------------------
 
     def deliver(self, peer: str, message: RaftMessage) -> None:
-        """Give a well-formed message to pysyncobj, once, in order. The caller ends the journal's message afterwards."""
+        """Pass a well-formed message to pysyncobj, unless a safety rule drops it. Call it once per message, in order,
+        and call `Journal.end_message` afterwards.
+        """
         if self._status.recovering and message["type"] in ("response_vote", "timeout_now"):
             return
         if message["type"] == "next_node_idx":
@@ -240,7 +255,9 @@ class RaftTransport:
             self._core.deliver(peer, message)
 
     def note_clock(self, peer: str, clock: object) -> None:
-        """A follower's clock came with its acknowledgement; the next append_entries returns it."""
+        """Store the clock reading from a follower's acknowledgement. The next append_entries echoes it, so that the
+        follower can compute its staleness.
+        """
         if isinstance(clock, float):
             self._clocks[peer] = clock
 
@@ -295,7 +312,9 @@ class RaftTransport:
         return self._flows[peer]
 
     def is_repeated_reset(self, flow: Flow, echo: int) -> bool:
-        """Whether a reset answers a message from before the repair. Each would have the same data sent again."""
+        """Return whether a reported log mismatch responds to a message sent before the leader's last repair. Acting on
+        each such report would resend the same data.
+        """
         return echo <= flow.repaired_in
 
     def _resume(self, peer: str, next_index: int) -> None:
@@ -306,19 +325,27 @@ class RaftTransport:
         self._core.send_soon()
 
     def accepts_acknowledgement(self, message: Acknowledgement) -> bool:
-        """An acknowledgement is about the log of its term. Counted in another term, it would commit missing entries."""
+        """Return whether an acknowledgement belongs to the current term. Counted in another term, it would commit
+        entries that its sender lacks.
+        """
         return bool(message[TERM] == self._core.term)
 
     def claims_too_much(self, message: Acknowledgement) -> bool:
-        """Whether it acknowledges entries that this leader does not have; no peer can have them from its term."""
+        """Return whether a message acknowledges entries beyond this leader's log. No peer can have them from this
+        term.
+        """
         return bool(message["success"] and message["next_node_idx"] > self._core.last_index() + 1)
 
     def restored_next_index(self, before: int, after: int) -> int:
-        """pysyncobj rewinds to the acknowledged index, which would send everything under way again."""
+        """Return a peer's next index after a successful acknowledgement, never lower than `before`. pysyncobj rewinds
+        it to the acknowledged index, which would resend all entries in flight.
+        """
         return max(before, after)
 
     def without_unchecked_commit(self, message: AppendEntries) -> AppendEntries:
-        """A snapshot chunk comes without the check of the previous entry, so its commit index proves nothing."""
+        """Set the commit index to 0 in a message that carries a snapshot chunk. Such a message skips the check of the
+        previous entry, so its commit index could commit a follower's divergent entries.
+        """
         if "prevLogIdx" not in message:
             message["commit_index"] = 0
         return message
@@ -333,7 +360,9 @@ class RaftTransport:
             self._echo = None
 
     def chunk_keepalive(self, peer: str) -> None:
-        """Show the leader that this peer is there; it learns nothing about the log from this."""
+        """Acknowledge a snapshot chunk, so that the leader knows this peer is alive. The message confirms no log
+        entry.
+        """
         self._send(peer, {"type": "next_node_idx", "next_node_idx": 1, "reset": False, "success": False})
 
     # -- links ----------------------------------------------------------------------------------------------------
@@ -345,7 +374,7 @@ class RaftTransport:
         self._core.voter_connected(voter)
 
     def link_down(self, voter: str) -> None:
-        """Messages under way are lost; the next transmission to that peer starts anew."""
+        """Mark a voter as disconnected, and drop the records of messages in flight to it."""
         self._status.connected.discard(voter)
         self._forget(voter)
         self._core.voter_disconnected(voter)
@@ -361,7 +390,7 @@ class RaftTransport:
         self._core.observer_disconnected(observer)
 
     def _forget_sent(self) -> None:
-        """Term or role has changed: what was sent belongs to the last one."""
+        """Reset the flow control of all peers, because the messages in flight belong to the previous term or role."""
         self._confirmed_age = None
         self._held.clear()
         self._waiting.clear()

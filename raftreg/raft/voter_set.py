@@ -1,4 +1,5 @@
-"""When a voter of a changed voter set may vote: after hellos from a majority of the previous set.
+"""The voting rule after an offline change of voters: a voter first needs handshakes (hellos) from a majority of the
+previous set.
 
 `raftreg.offline.voter_change` changes the voter set while all peers are stopped. It rewrites one directory after the
 other from the old set O, generation g - 1, to the new set N, generation g. An interrupted change leaves some peers in O
@@ -44,7 +45,7 @@ from raftreg.storage.store import Store
 
 
 class Standing(NamedTuple):
-    """The current term of a disk, and the last term and index of its log."""
+    """A voter's current term, and the term and index of its last log entry."""
 
     term: int
     log_term: int
@@ -52,7 +53,10 @@ class Standing(NamedTuple):
 
 
 class VoterSet:
-    """The rule of one voter. Changes are written with the next commit, which comes before any vote is sent."""
+    """Restricts a voter's votes after an offline change of voters, so that no committed entry is lost.
+
+    Its state is written with the next disk commit, which comes before any vote is sent.
+    """
 
     def __init__(self, store: Store, journal: Journal) -> None:
         self._store = store
@@ -66,11 +70,15 @@ class VoterSet:
 
     @property
     def settled(self) -> bool:
-        """Whether a majority of the previous set is known to be in this generation."""
+        """Whether a majority of the previous voters is known to have adopted the new voter set, or no previous set
+        exists.
+        """
         return self.floor is not None
 
     def waits_for(self) -> str | None:
-        """A sentence that says why this voter does not vote yet; None when it does."""
+        """Return a message that explains which previous voters this voter needs before it votes, or None if it needs
+        none.
+        """
         if self.settled:
             return None
         identity = self._store.identity
@@ -83,7 +91,9 @@ class VoterSet:
         )
 
     def meet(self, peer: str, hello: Hello) -> None:
-        """The hello of a voter of this generation was accepted."""
+        """Count an accepted hello towards the required majority of the previous voters, unless its sender is
+        recovering.
+        """
         if self.settled or peer not in self._previous:
             return
         if hello.recovering:
@@ -112,12 +122,16 @@ class VoterSet:
         self._store.put_voters_met(*floor)
 
     def settle_on_own_log(self) -> None:
-        """This voter has all committed entries from a leader of this generation."""
+        """Stop waiting for the previous voters, because this voter has all committed entries from a leader of the new
+        set.
+        """
         if not self.settled:
             self._settle(Standing(0, 0, 0))
 
     def followed(self, leader: str | None, term: int, applied: int) -> None:
-        """Call in every tick with the leader that this voter follows in `term`, and the applied index."""
+        """Stop waiting for the previous voters once this voter has applied an entry of its leader's `term`. Call it
+        regularly.
+        """
         if self.settled or leader is None:
             return
         entry = self._journal.entry(applied)
@@ -126,27 +140,35 @@ class VoterSet:
 
     @property
     def term_floor(self) -> int:
-        """The term that this voter must be in before it stands."""
+        """The lowest term that this voter must have reached before it stands for election."""
         return self.floor.term if self.floor is not None else 0
 
     def may_stand(self) -> bool:
         return self.admits(self._journal.getCurrentTerm() + 1, self._journal.last_term, self._journal.last_index)
 
     def may_elect(self, message: PreVote | RequestVote) -> bool:
-        """Whether this voter may grant a vote or a pre-vote: by the rule above, and not with the empty store of a peer
-        that was added while the registry ran. It was promoted with a log, so this store may be a second one."""
+        """Return whether this voter may grant a vote or pre-vote, as far as changes of voters are concerned (see
+        `admits`).
+
+        A peer that was added to the running cluster never votes with an empty log. It was promoted with a log, so its
+        store may have been replaced.
+        """
         if self._store.identity.joined and self._journal.last_term == 0:
             return False
         return self.admits(message["term"], message["last_log_term"], message["last_log_index"])
 
     def admits(self, term: int, log_term: int, log_index: int) -> bool:
-        """Whether a candidate in `term` with that log has all entries that the previous set has committed."""
+        """Return whether a candidate's term is above those of the previous voter set, and its log is known to have all
+        entries that this set has committed.
+        """
         floor = self.floor
         return floor is not None and term > floor.term and (log_term, log_index) >= floor[1:]
 
 
 def objection(identity: Identity, hello: Message) -> str | None:
-    """Why the voter set in a hello differs from the one of this peer, for the logs of both; None: it is the same."""
+    """Return a message, for the logs of both peers, on how the voter set in a hello differs from this peer's. Return
+    None if they are equal.
+    """
     generation = hello.get("membership_generation")
     ours = identity.membership_generation
     if generation != ours:

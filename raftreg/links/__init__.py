@@ -1,1 +1,1 @@
-"""Sockets between peers: mutual TLS, frames, hellos."""
+"""The network connections (links) between Raft peers: mutual TLS, message framing and the handshake (hello)."""

@@ -1,7 +1,7 @@
-"""Where the other voters and learners listen: by the log, or as configured.
+"""Finds the addresses of voters and learners, in the Raft log or else in the configuration.
 
-The log has the addresses of peers that were added or moved while the registry ran. All others are where this peer's
-configuration says, which may be a proxy.
+The log has the addresses of peers that were added or moved while the cluster ran. All other addresses come from this
+peer's configuration, and may be those of a proxy.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from raftreg.raft.membership import Members
 
 
 class Addresses:
-    """`raft` and `api` are the configured addresses, by name."""
+    """The current Raft and API addresses of the cluster's members. The arguments `raft` and `api` are the configured
+    addresses by peer name, which the log may override.
+    """
 
     def __init__(self, name: str, members: Members, raft: Mapping[str, str], api: Mapping[str, str]) -> None:
         self._name = name
@@ -20,8 +22,11 @@ class Addresses:
         self._raft = raft
         self._api = api
         self.news = ""
-        """For clients, once the voters have changed: their names, with =URL if they were added or moved. In a later
-        generation there may be others than clients know, with ~URL as this peer is configured."""
+        """The list of voters that is sent to clients; empty until the voters have changed.
+
+        It has their names, with =URL for those that were added or moved. After an offline change clients may not know
+        the others either, so these have ~URL from this peer's configuration.
+        """
         members.on_change(self._tell_news)
         self._tell_news()
 
@@ -35,22 +40,25 @@ class Addresses:
             )
 
     def _names(self) -> set[str]:
-        """A removed peer is among them until its removal is committed; before the first change, all that are
-        configured."""
+        """Return the names of all members. A removed peer is included until its removal is committed, and all
+        configured peers are included until the first change is.
+        """
         committed = self._members.committed
         first = self._raft.keys() if committed.index == 0 else ()
         return {*self._members.effect.members, *committed.members, *first}
 
     def is_voter(self, name: str, incarnation: int) -> bool:
-        """Whether this is a present voter, by the name and number in its certificate."""
+        """Return whether the name and incarnation from a certificate belong to a current voter."""
         return name in self._members.effect.voters and not self._members.committed.has_removed(name, incarnation)
 
     def is_member(self, name: str) -> bool:
-        """Whether a present voter or learner has this name."""
+        """Return whether a voter or learner has this name, in the current or the committed membership."""
         return name in self._members.effect.members or name in self._members.committed.members
 
     def raft(self) -> dict[str, tuple[str, ...]]:
-        """The addresses of the other peers, the latest first. Until a peer has moved, it is still at an earlier one."""
+        """Return the Raft addresses of each other peer, the newest first. A peer that is being moved may still listen
+        at an older address.
+        """
         sets = self._members.effect.members, self._members.committed.members
         found = {}
         for name in sorted(self._names() - {self._name}):
@@ -59,16 +67,18 @@ class Addresses:
         return {name: addresses for name, addresses in found.items() if addresses}
 
     def own(self) -> str:
-        """The address of this peer for others."""
+        """Return the Raft address at which other peers reach this peer."""
         return self.logged() or self._raft.get(self._name, "")
 
     def logged(self) -> str:
-        """The same if it is from the log; otherwise empty, since others may have to use a proxy."""
+        """Return this peer's Raft address as the log records it, or an empty string. The configured address is no
+        substitute, since other peers may have to use a proxy.
+        """
         member = self._members.effect.members.get(self._name)
         return "" if member is None else member.raft
 
     def api(self) -> dict[str, str]:
-        """The API URLs of all voters and learners, this one included, as far as they are known."""
+        """Return the known API URLs of all voters and learners, including this peer."""
         members = self._members.effect.members
         found = {name: members[name].api or self._api.get(name, "") for name in members}
         return {name: url for name, url in found.items() if url}

@@ -1,4 +1,4 @@
-"""The questions of a declared voter on an empty disk (`raftreg.raft.founding`), at the Raft port."""
+"""The bootstrap queries that a voter with an empty disk exchanges on the Raft port; see `raftreg.raft.founding`."""
 
 from __future__ import annotations
 
@@ -27,13 +27,16 @@ _PAUSE_S = 0.25
 
 
 def reply(link: FrameProtocol, answer: Empty | Standing) -> None:
-    """Answer a question, and end its connection."""
+    """Send the response to a bootstrap query, and close the connection."""
     link.finish(msgspec.to_builtins(answer, builtin_types=(bytes,)))
 
 
 class Founding:
-    """A voter until it has a store. `peers` are the Raft addresses of all voters by name, `waits_for` is a sentence.
-    With a `permit`, it bootstraps an empty cluster only if that file exists."""
+    """Queries the other voters until this voter, which has no store yet, can bootstrap or join a cluster.
+
+    `peers` are the Raft addresses of all voters by name, and `waits_for` explains the current wait. With a `permit`, an
+    empty cluster is bootstrapped only if that file exists.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,9 @@ class Founding:
         self.waits_for = "it asks the other peers"
 
     async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Found | Join:
-        """Ask and answer until there is a decision. Nothing is answered after that. Raises OSError."""
+        """Exchange bootstrap queries with the other voters, and return the decision to bootstrap or to join. No query
+        gets a response after that. Raises OSError.
+        """
         listener = await self.connections.listen(self._accept, *listen, self.holder.server_context())
         try:
             on_listening()

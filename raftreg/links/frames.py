@@ -1,4 +1,4 @@
-"""Frames on a link between peers, and the hello with which every link begins.
+"""The message framing on a link between peers, and the handshake (hello) with which every link begins.
 
 A frame is a length and a msgpack map. A voter may instead send msgpack bytes with the compressed map, if the other end
 has announced `takes_zstd`.
@@ -69,7 +69,9 @@ class FrameProtocol(asyncio.Protocol):
         self._compresses_from_s: float | None = None
 
     def accept(self, peer: str, on_frame: Callable[[FrameProtocol, Message], None], frame_bytes_max: int) -> None:
-        """The hello was accepted: the frames that follow are those of `peer`."""
+        """Assign the connection to `peer` after its handshake, and set the handler and size limit for the following
+        frames.
+        """
         self.peer = peer
         self._on_frame = on_frame
         self._frame_bytes_max = frame_bytes_max
@@ -83,11 +85,15 @@ class FrameProtocol(asyncio.Protocol):
         return 0.0 if info is None else info.round_trip_s
 
     def stall_s(self) -> float:
-        """How long this connection may be silent although it works, by TCP's round trip; 0 if that is unknown."""
+        """Return how many seconds this connection may be silent although it works, based on TCP's round-trip time.
+        Return 0 if that is unknown.
+        """
         return stall_timeout_s(self._round_trip_s())
 
     def poll_progress(self, at: float) -> None:
-        """Advance `heard_at` if packets arrive that wait for a lost one, or for the end of their TLS record."""
+        """Advance `heard_at` if the kernel has received packets that cannot be read yet, because they wait for a lost
+        packet or for the end of their TLS record.
+        """
         if at - self.heard_at < _POLL_PERIOD_S or at - self._polled_at < _POLL_PERIOD_S:
             return
         # Packets that were read since the last poll have counted already.
@@ -98,13 +104,13 @@ class FrameProtocol(asyncio.Protocol):
             self.heard_at = at
 
     def is_silent(self, at: float, configured_s: float) -> bool:
-        """Whether the connection between a voter and an observer has been silent for too long."""
+        """Return whether the connection between a voter and an observer has been silent for too long."""
         self.poll_progress(at)
         silent_s = at - self.heard_at
         return silent_s > configured_s and silent_s > non_voter_silence_s(self.stall_s())
 
     def is_receiving_frame(self, at: float) -> bool:
-        """Whether data have just arrived that complete no frame."""
+        """Return whether part of a frame has just arrived, and the rest is still missing."""
         return self.heard_at > max(self._frame_at, at - _POLL_PERIOD_S)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -116,28 +122,32 @@ class FrameProtocol(asyncio.Protocol):
             self.closed.set_result(None)
 
     def ending(self) -> str:
-        """Why the connection ended before the answer to a hello."""
+        """Return a message that explains why the connection ended before the handshake's response."""
         return "the connection ended before the answer to hello" if self._lost_by is None else cause_of(self._lost_by)
 
     def certified_name(self, role: str = PEER) -> str | None:
-        """The name in the certificate of the other end; None when the certificate has another role."""
+        """Return the name in the other end's certificate, or None if the certificate does not have this role."""
         assert self.transport is not None
         subject = subject_of(self.transport.get_extra_info("peercert"))
         return subject.name if subject is not None and subject.role == role else None
 
     def certified_incarnation(self) -> int:
-        """Which peer of its name the other end is, by its certificate."""
+        """Return the incarnation in the other end's certificate, which distinguishes machines that have used the same
+        peer name. Return 0 if the certificate has no valid subject.
+        """
         assert self.transport is not None
         subject = subject_of(self.transport.get_extra_info("peercert"))
         return 0 if subject is None else subject.incarnation
 
     @property
     def buffered(self) -> int:
-        """Bytes that were sent and have not left yet."""
+        """The number of bytes that wait in the connection's send buffer."""
         return 0 if self.transport is None else self.transport.get_write_buffer_size()
 
     def send(self, message: Mapping[str, object], buffer_bytes_max: int) -> None:
-        """Write one frame. When more than `buffer_bytes_max` wait, end the connection: no frame may be skipped."""
+        """Write one frame. If more than `buffer_bytes_max` are buffered, abort the connection instead, because no frame
+        may be skipped.
+        """
         if self.transport is None or self.transport.is_closing():
             return
         if self.buffered > buffer_bytes_max:
@@ -194,7 +204,7 @@ class FrameProtocol(asyncio.Protocol):
         self.abort()
 
     def discard_unsent(self) -> None:
-        """Have `abort` also drop what the system has not sent. It would compete with the next connection."""
+        """Make `abort` also drop the kernel's unsent data, which would compete with the next connection."""
         tcp.discard_on_close(tcp.socket_of(self.transport))
 
     def abort(self) -> None:
@@ -207,7 +217,7 @@ class FrameProtocol(asyncio.Protocol):
 
 
 class HelloFrame(TypedDict):
-    """The first frame of a link: the identity of the sender, and what its disk holds; see `raftreg.raft.positions`."""
+    """The first frame of a link: the sender's identity and durable Raft state; see `raftreg.raft.positions`."""
 
     type: Literal["hello"]
     protocol: int
@@ -224,16 +234,22 @@ class HelloFrame(TypedDict):
     recovered: tuple[int, int] | None
     last_log_term: int
     incarnation: int
-    members_index: int  # of the latest change of the voters that the sender knows
+    members_index: int  # log index of the latest membership change that the sender knows
     members: bytes  # the last committed set of voters
-    address: str  # where the sender listens, if the log says so
+    address: str  # the sender's Raft address, if the log records it
     takes_zstd: bool
 
 
 class HelloAck(TypedDict):
-    """The answer to a hello. `error`: why there is no link. `remembered`: the sender knows of a higher position.
-    `removed`: the receiver was removed from the registry. `members`: the last committed set of voters. `epoch`: that of
-    a sender that refuses, if it is of the same cluster. `takes_pulse`: see `raftreg.links.pulse`."""
+    """The response to the handshake frame (hello) of a link.
+
+    - `error`: why the link is refused.
+    - `remembered`: the receiver's known log position, if its hello reported less.
+    - `removed`: the receiver was removed from the cluster.
+    - `members`: the last committed membership.
+    - `epoch`: the epoch of a refusing sender in the same cluster.
+    - `takes_pulse`: the sender accepts the keepalives of `raftreg.links.pulse`.
+    """
 
     type: Literal["hello_ack"]
     epoch: NotRequired[int]
@@ -246,7 +262,7 @@ class HelloAck(TypedDict):
 
 
 class Ping(TypedDict):
-    """Shows that the sender is alive when it has nothing else to send."""
+    """A frame that shows that the sender is alive when it has nothing else to send."""
 
     type: Literal["ping"]
 
@@ -255,7 +271,7 @@ PING = Ping(type="ping")
 
 
 def hello_of(raft: RaftNode, levels: FeatureLevels, address: str) -> HelloFrame:
-    """The hello of this peer, as of now; `address`: see HelloFrame."""
+    """Build this peer's handshake frame. `address` is its Raft address if the log records one, and otherwise empty."""
     identity = raft.store.identity
     disk = raft.hellos.own()
     return HelloFrame(

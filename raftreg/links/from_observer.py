@@ -33,7 +33,7 @@ _DIAL_RETRY_S = 0.5
 
 
 class VoterLinks:
-    """All links of one observer. `wake` is called when a tick is due."""
+    """An observer's connections to all voters. `wake` is called when a tick is due."""
 
     def __init__(
         self,
@@ -59,11 +59,11 @@ class VoterLinks:
         self._dialled: dict[str, tuple[tuple[str, ...], asyncio.Task[None]]] = {}
 
     async def start(self) -> None:
-        """Begin to dial."""
+        """Start connecting to the voters in the background."""
         self._follow_members()
 
     def _follow_members(self) -> None:
-        """Dial every voter where it is now."""
+        """Keep one dialling task for each voter and learner, at its current addresses."""
         wanted = self._addresses.raft()
         for voter, (addresses, task) in list(self._dialled.items()):
             if wanted.get(voter) != addresses:
@@ -86,11 +86,11 @@ class VoterLinks:
             self._drop(voter)
 
     def refusals(self) -> dict[str, str]:
-        """Why a voter does not accept this observer, by name."""
+        """Return, by voter, why the handshake with it last failed. A successful handshake clears the entry."""
         return dict(self._refusals)
 
     def levels(self) -> dict[str, int]:
-        """Nothing: voters don't tell an observer which feature levels they support."""
+        """Return an empty mapping, because voters don't report their feature levels to an observer."""
         return {}
 
     def check(self) -> None:
@@ -110,7 +110,9 @@ class VoterLinks:
                 self._network.send(voter, PING)
 
     def _follow_leader(self, link: FrameProtocol, at: float) -> None:
-        """Keep the leader while a slow link delays its heartbeats. Pings don't count: a former leader sends them."""
+        """Keep the leader from timing out while a slow link delays its heartbeats. Pings don't count, since a former
+        leader sends them too.
+        """
         self._raft.pace.follow_path(link.stall_s())
         if link.is_receiving_frame(at):
             self._raft.status.heard_leader()
@@ -137,12 +139,12 @@ class VoterLinks:
             await asyncio.sleep(_DIAL_RETRY_S)
 
     async def _dial(self, voter: str, address: str) -> FrameProtocol:
-        """A connection whose hello was accepted or refused; after a refusal it is closed."""
+        """Connect to a voter, perform the handshake and return the connection. After a refusal it is already closed."""
         host, port = split_address(address)
         answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_answer(link: FrameProtocol, answer: Message) -> None:
-            # At once: the frames that follow in the same read are already Raft messages.
+            # Handle it at once: the frames that follow in the same read are already Raft messages.
             self._on_hello_ack(voter, link, answer)
             if not answered.done():
                 answered.set_result(None)

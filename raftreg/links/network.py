@@ -1,4 +1,4 @@
-"""The open links on which this peer sends, by name of the other end. It is the network of the Raft node."""
+"""The Raft node's network interface: the open links on which this peer sends, by peer name."""
 
 from __future__ import annotations
 
@@ -9,20 +9,24 @@ from raftreg.links.frames import FrameProtocol
 
 
 class LinkNetwork:
-    """At most one link to each peer. The modules that dial and accept connections keep it up to date."""
+    """Sends Raft messages on the current link to each peer. The modules that dial and accept connections add and remove
+    the links.
+    """
 
     def __init__(self, limits: Limits) -> None:
         self._buffer_bytes_max = limits.transport_buffer_max_bytes
         self._links: dict[str, FrameProtocol] = {}
 
     def send(self, peer: str, message: Mapping[str, object]) -> None:
-        """Write one frame, or break the link when too much waits in it. Without a link the message is lost."""
+        """Send a message to a peer, or break the link if its send buffer is full. Without a link the message is
+        lost.
+        """
         link = self._links.get(peer)
         if link is not None:
             link.send(message, self._buffer_bytes_max)
 
     def buffered(self, peer: str) -> int:
-        """Bytes that were sent and have not left yet."""
+        """Return the number of bytes that wait in the send buffer of the link to a peer."""
         link = self._links.get(peer)
         return 0 if link is None else link.buffered
 
@@ -34,5 +38,5 @@ class LinkNetwork:
         self._links[peer] = link
 
     def remove(self, peer: str) -> FrameProtocol | None:
-        """Send nothing to this peer any more; returns its link."""
+        """Stop sending to a peer, and return its link, if any, without closing it."""
         return self._links.pop(peer, None)

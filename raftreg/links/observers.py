@@ -20,7 +20,7 @@ logger = logging.getLogger(__name__)
 
 
 class ObserverLinks:
-    """All observers of one voter, by name. `wake` is called when a tick is due."""
+    """A voter's connections from observers. `wake` is called when a tick is due."""
 
     def __init__(
         self, raft: RaftNode, network: LinkNetwork, limits: Limits, timing: Timing, wake: Callable[[], None]
@@ -33,7 +33,7 @@ class ObserverLinks:
         self._levels: dict[str, int] = {}
 
     def refusal(self, name: str) -> str | None:
-        """Why this observer cannot be linked, or None."""
+        """Return why an observer with this name may not connect, or None if it may."""
         if name in self._raft.members.effect.members:
             return f"{name} is a voter of this cluster; an observer needs a name of its own"
         others = len(self._levels.keys() - {name})
@@ -42,7 +42,7 @@ class ObserverLinks:
         return None
 
     def accept(self, name: str, link: FrameProtocol, level: int) -> None:
-        """Serve a connection whose hello was accepted. An older one of that observer is closed before.
+        """Start serving an observer whose handshake was accepted, and close its previous connection.
 
         `level` is the highest feature level that the observer supports.
         """
@@ -65,7 +65,7 @@ class ObserverLinks:
             self._wake()
 
     def levels(self) -> dict[str, int]:
-        """The highest feature level of every linked observer, by name."""
+        """Return the highest feature level that each connected observer supports."""
         return dict(self._levels)
 
     def check(self) -> None:

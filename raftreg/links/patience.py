@@ -1,8 +1,8 @@
-"""How long an attempt to reach another peer may take, and how long a link may be silent.
+"""Timeouts for connecting to another peer, and for silent links.
 
-A peer answers nothing while it commits, and a hello makes it commit again. With one timeout for all attempts, a peer
-whose disk is slower than that would never be linked, and so never tell how slow it is. With long timeouts alone, a link
-would return late after its network was cut.
+A peer does not respond while it commits to disk, and a hello makes it commit again. With one timeout for all attempts,
+a peer whose disk is slower than that would never connect, and so never report how slow it is. With long timeouts alone,
+a link would recover late after a partition.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ _NON_VOTER_SILENCE_MAX_S = 30.0
 
 
 def timeout_s(shortest_s: float, timeouts: int) -> float:
-    """The timeout after so many attempts in a row that had no answer in time: every second one is more patient."""
+    """Return the timeout for a connection attempt after `timeouts` earlier attempts timed out. Attempts alternate
+    between `shortest_s` and a growing multiple of it.
+    """
     if timeouts % 2 == 0:
         return shortest_s
     return shortest_s * min(1 << (timeouts // 2 + 1), _FACTOR_MAX)
 
 
 def non_voter_silence_s(stall_s: float) -> float:
-    """How long the link of an observer or learner may be silent, on a path with this stall timeout.
+    """Return how many seconds the link of an observer or learner may be silent, given its path's stall timeout.
 
     No failover waits for such a link, so it outlasts the repeated loss of a packet.
     """

@@ -1,4 +1,4 @@
-"""The pulse: a thread that tells the other voters that this one lives, while its event loop is too busy for a tick.
+"""The pulse: keepalives that a thread sends to the other voters while the event loop is too busy for a Raft tick.
 
 With hundreds of transfers at a gateway, or many draining zones at the registry, one iteration of the event loop can
 take longer than an election timeout. The thread has a connection of its own to each linked voter. A process that is
@@ -24,19 +24,21 @@ from raftreg.wan import outgoing
 logger = logging.getLogger(__name__)
 
 PULSE = "pulse"
-"""The type of the first frame on such a connection. It is repeated so that firewalls keep an idle one open."""
+"""The type of the first frame on a keepalive connection. The frame is repeated so that firewalls keep an idle
+connection open.
+"""
 _REPEAT_S = 10.0
 _DIAL_MAX_S = 10.0
 _DIAL_RETRY_S = 0.2
 _BUFFER_BYTES_MAX = 64 << 10
-# Between two pulses, the threads of a process whose event loop hangs use less CPU time.
+# The least CPU time between two pulses that counts as computing. A process whose event loop hangs uses less.
 _COMPUTING_MIN_S = 0.001
 # With a smaller share of a core, a leader hardly serves, and an election is quicker than its own transfer.
 _CPU_SHARE_MIN = 0.04
 
 
 class CpuMeter:
-    """Tells a busy event loop from one that hangs or is starved, by the CPU time that its process gets."""
+    """Distinguishes a busy event loop from one that hangs or is starved, by the CPU time that its process gets."""
 
     def __init__(self) -> None:
         self._last_cpu_s = 0.0
@@ -55,7 +57,11 @@ class CpuMeter:
 
 
 class Pulse:
-    """Every `period_s` the thread calls `report`, and sends what that returns. The methods are for the event loop."""
+    """A thread that sends keepalives to the other voters on separate connections.
+
+    Every `period_s` it calls `report` and sends the result, unless that is None. Call the public methods from the main
+    event loop.
+    """
 
     def __init__(self, tls: ssl.SSLContext, period_s: float, report: Callable[[], Busy | None]) -> None:
         self._tls = tls
@@ -69,11 +75,11 @@ class Pulse:
         threading.Thread(target=lambda: asyncio.run(self._run()), name="pulse", daemon=True).start()
 
     def stop(self) -> None:
-        """The thread ends within a period."""
+        """Signal the keepalive thread to end, which it does within one period."""
         self._is_stopped = True
 
     def accompany(self, link: FrameProtocol, name: str, address: str) -> None:
-        """Have a connection to this voter for as long as `link` is open."""
+        """Maintain a keepalive connection to a voter for as long as its Raft `link` is open."""
         self._targets = self._targets | {link: (name, address)}
         link.closed.add_done_callback(lambda _: self._forget(link))
 
@@ -105,7 +111,7 @@ class Pulse:
                         *split_address(address),
                         self._tls,
                     )
-            except OSError as error:  # TimeoutError is one
+            except OSError as error:  # includes TimeoutError
                 logger.info("no pulse to %s at %s: %s", name, address, cause_of(error))
             else:
                 try:

@@ -8,7 +8,7 @@ bytes. A message is sent at most once: what a broken connection held is lost.
 Observers dial as well, and use their connection in both directions; see `raftreg.links.observers`.
 
 The voters may change while this one runs (`raftreg.raft.membership`). Only members of the set in effect are linked, and
-peers tell each other which set is committed. One that was removed is told so.
+peers send each other the committed set. A removed peer learns of its removal when it dials.
 """
 
 from __future__ import annotations
@@ -65,8 +65,11 @@ _REMOVED = (
 
 @dataclass
 class _Peer:
-    """One voter. `up`: whether the Raft node was told that both directions are open. `unreachable` is why the last
-    attempt to connect failed. `level` is the highest feature level that the voter supports."""
+    """The state of the connections to another voter or learner.
+
+    `up` is whether the Raft node was notified that both directions are open. `unreachable` is why the last attempt to
+    connect failed. `level` is the highest feature level that the peer supports.
+    """
 
     inbound: FrameProtocol | None = None
     up: bool = False
@@ -76,12 +79,16 @@ class _Peer:
     addresses: tuple[str, ...] = ()
     dialling: asyncio.Task[None] | None = None
     pulse: FrameProtocol | None = None
-    lacks_pulse: bool = False  # this peer has one, and the other's release has none
-    alive_at: float = float("-inf")  # its last bytes or pulse, put off by the stalls of this peer
+    lacks_pulse: bool = False  # this peer sends pulses, but the other's release doesn't support them
+    alive_at: float = float("-inf")  # time of its last bytes or pulse, moved forward by this peer's own stalls
 
 
 class PeerLinks:
-    """All links of one voter. `wake` is called when a tick is due, `standing(name)` when an empty voter asks."""
+    """Dials, accepts and monitors a voter's connections to the other peers.
+
+    `wake` is called when a tick is due. `standing(name)` returns the response to the bootstrap query of a voter with an
+    empty disk.
+    """
 
     def __init__(
         self,
@@ -117,22 +124,24 @@ class PeerLinks:
         self._wake = wake
         self._peers: dict[str, _Peer] = {}
         self.removed: str | None = None
-        """Why this peer has to stop for good, in the words of another one."""
+        """Another peer's message that this peer was removed from the cluster and must stop, or None."""
         self.newer_epoch_at: str | None = None
-        """A voter that has refused this one because it is in a newer epoch."""
+        """The name of a voter in a newer epoch that has refused this peer's handshake, or None."""
         self._observers = ObserverLinks(raft, network, limits, timing, wake)
         self._followed: tuple[Membership, Membership] | None = None
         self._server: Listener | None = None
         self._without_hello: dict[FrameProtocol, None] = {}
 
     async def start(self) -> None:
-        """Listen, and begin to dial."""
+        """Listen on the Raft port, and start connecting to the other peers."""
         host, port = split_address(self._listen)
         self._server = await self._connections.listen(self._accept, host, port, self._server_ssl)
         self._follow_members()
 
     def _follow_members(self) -> None:
-        """Dial every voter and learner where it is now. A removed one learns of it when it dials again."""
+        """Update the connections after a membership change: dial new addresses and drop removed peers. A removed peer
+        learns of its removal when it dials again.
+        """
         members = self._raft.members
         if self._followed is not None and self._followed == (members.effect, members.committed):
             return
@@ -155,7 +164,9 @@ class PeerLinks:
                 peer.dialling = asyncio.get_running_loop().create_task(self._dial_forever(name), name=f"dial-{name}")
 
     def _meet(self, name: str, hello: Message) -> None:
-        """Dial back where the peer says that it is, if it knows a later change of the voters than this one."""
+        """Make sure that a peer which has connected is dialled back. Prefer the address in its hello if it knows a
+        later membership than this peer.
+        """
         known = self._peers[name].addresses if name in self._peers else ()
         news = hello["address"] if hello["members_index"] > self._raft.members.effect.index else ""
         if news and news not in known:
@@ -171,7 +182,7 @@ class PeerLinks:
             dialling.cancel()
 
     def _accept(self) -> FrameProtocol:
-        """A new connection, which must send its hello soon."""
+        """Create the protocol for an incoming connection, and start the timeout for its handshake."""
         link = FrameProtocol(HELLO_BYTES_MAX, self._on_inbound)
         self._without_hello[link] = None
         asyncio.get_running_loop().call_later(
@@ -180,7 +191,9 @@ class PeerLinks:
         return link
 
     def _expect_hello(self, link: FrameProtocol, accepted_at: float) -> None:
-        """End a connection without a hello, unless its TLS handshake or a long round trip may still delay that."""
+        """Close a connection that has sent no hello in time. Wait longer if the TLS handshake or a long round trip may
+        explain the delay.
+        """
         if link not in self._without_hello:
             return
         allowed_s = self._limits.connection_handshake_max_s if link.transport is None else 2 * link.stall_s()
@@ -207,15 +220,17 @@ class PeerLinks:
             self._connections.cut(link, "shutdown")
 
     def refusals(self) -> dict[str, str]:
-        """Why a voter does not accept this one, by name."""
+        """Return, by peer, why the handshake with it last failed. A successful handshake clears the entry."""
         return {name: peer.refusal for name, peer in self._peers.items() if peer.refusal}
 
     def unreachable(self, name: str) -> str | None:
-        """Why a voter or learner can't be reached, with its address; None: it can be, or is not known yet."""
+        """Return the address and error of the last failed attempt to connect to a peer. Return None if it is reachable
+        or unknown.
+        """
         return self._peers[name].unreachable if name in self._peers else None
 
     def levels(self) -> dict[str, int]:
-        """The highest feature level of every linked voter and observer, by name."""
+        """Return the highest feature level that each connected peer supports, observers included."""
         voters = {name: peer.level for name, peer in self._peers.items() if peer.up}
         return voters | self._observers.levels()
 
@@ -243,7 +258,7 @@ class PeerLinks:
                 self._network.send(name, PING)
 
     def _path_silence_s(self, name: str, link: FrameProtocol) -> float:
-        """How long the link to a voter or learner may be silent because of its round trip."""
+        """Return how many seconds the link to a voter or learner may be silent, given its round-trip time."""
         learners = self._raft.members.effect.learners
         if name in learners or self._raft.name in learners:
             return non_voter_silence_s(link.stall_s())
@@ -285,7 +300,7 @@ class PeerLinks:
             except (OSError, TimeoutError) as error:
                 timeouts += isinstance(error, TimeoutError)
                 cause = shared_resolver().explain(split_address(address)[0], error)
-                if address == self._peers[name].addresses[0]:  # the others are earlier ones
+                if address == self._peers[name].addresses[0]:  # the others are its former addresses
                     self._peers[name].unreachable = f"{address}: {cause}"
                     if isinstance(error, ConnectionRefusedError) and self._peers[name].inbound is None:
                         self._raft.elections.process_ended(name)
@@ -395,7 +410,7 @@ class PeerLinks:
             self._wake()
 
     def _accept_pulse(self, link: FrameProtocol, _message: Message) -> None:
-        """Only of the machine whose hello was accepted."""
+        """Accept a keepalive connection, but only from the same machine as the peer's accepted Raft connection."""
         name = link.certified_name() or ""
         peer = self._peers.get(name)
         if peer is None or peer.inbound is None or peer.inbound.certified_incarnation() != link.certified_incarnation():
@@ -410,7 +425,9 @@ class PeerLinks:
             older.abort()
 
     def _on_pulse(self, link: FrameProtocol, message: Message) -> None:
-        """It counts for `turn_max_s` after the last bytes on the link: that may be broken, or the event loop hang."""
+        """Handle the keepalive of a busy peer. Ignore it once the peer's Raft link has been silent for `turn_max_s`:
+        that link may be broken, or the peer's event loop may hang.
+        """
         peer = self._peers.get(name := link.peer or "")
         if peer is None or peer.inbound is None or message.get("type") != "busy":
             return
@@ -426,7 +443,7 @@ class PeerLinks:
         if error is None and observer is None and name is not None:
             removed = self._is_removed(name, link)
             if not removed:
-                # A peer that was away, or has lost its disk, may know none of the present voters.
+                # A peer that was unreachable, or has lost its disk, may know none of the current voters.
                 self._raft.membership_changes.hear(hello.get("members"))
                 removed = self._is_removed(name, link)
             error = _REMOVED.format(name=name, program=self._program) if removed else self._stranger(name)
@@ -462,7 +479,9 @@ class PeerLinks:
         self._update(name)
 
     def _is_removed(self, name: str, link: FrameProtocol) -> bool:
-        """By the certificate and by what this peer knows: a removed peer may say what it likes."""
+        """Return whether the connecting peer was removed. This uses its certificate and our committed membership, since
+        a removed peer's own claims can't be trusted.
+        """
         return self._raft.members.committed.has_removed(name, link.certified_incarnation())
 
     def _close_older(self, name: str) -> None:
@@ -479,6 +498,7 @@ class PeerLinks:
             self._update(name)
 
     def _objection(self, name: str | None, observer: str | None, hello: Message) -> str | None:
+        """Return why a hello must be refused, or None. The caller checks whether the sender is a member."""
         identity = self._raft.store.identity
         if name is None or hello.get("type") != "hello":
             return "a link of voters starts with a peer's certificate and a hello"
@@ -497,13 +517,15 @@ class PeerLinks:
         return self._too_old(hello)
 
     def _stranger(self, name: str) -> str | None:
-        """Why a peer is no voter or learner; None: it is one."""
+        """Return the error message for a peer that is not a known voter or learner, or None if it is one."""
         if name in self._raft.members.effect.members or name in self._peers:
             return None
         return f"{name} is not a voter of this cluster; `{self._program.name} peer add` makes it one"
 
     def _too_old(self, hello: Message) -> str | None:
-        """Why a peer would stop at an entry, a row or a snapshot that it cannot read; None: it reads all."""
+        """Return an error message if the feature level in a hello is too low to read this cluster's data, or else
+        None.
+        """
         needed = self._levels.needed()
         if _level(hello) >= needed:
             return None
@@ -515,7 +537,7 @@ class PeerLinks:
 
 def _is_complete(hello: Message) -> bool:
     recovered = hello.get("recovered")
-    # A release without the last two has never seen a change of the voters.
+    # A release without these fields has never seen a change of the voters.
     hello.setdefault("incarnation", 1)
     hello.setdefault("members_index", 0)
     hello.setdefault("address", "")
@@ -532,8 +554,9 @@ def _is_complete(hello: Message) -> bool:
 
 
 def _level(hello: Message) -> int:
-    """The highest feature level in a hello, which may be malformed. A release without this field supports only the
-    first."""
+    """Return the feature level in a hello, without validating it. A release without this field supports only level
+    1.
+    """
     level: int = hello.get("level", 1)
     return level
 

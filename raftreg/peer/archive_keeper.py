@@ -1,7 +1,8 @@
-"""Keeps the archive files of one peer as its state lists them: fetches, verifies and deletes them, and reads records.
+"""Keeps a peer's archive files in line with the list in its state: fetches, verifies, deletes and reads them.
 
-Files travel over the HTTP API of the voters. Whether a peer is new, rejoined, restored or an observer, or has a damaged
-file, makes no difference: it fetches what it lacks, and until then asks the others for single records.
+Files are transferred over the HTTP API of the voters. It makes no difference whether a peer is new, rejoined, restored
+or an observer, or has a corrupt file: it fetches the missing files, and until then requests single records from the
+others.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ logger = logging.getLogger(__name__)
 _Done = TypeVar("_Done")
 
 _CHECK_PERIOD_S = 1.0
-# One file in this time: a week for the files of a million deletes a day.
+# The scrub verifies one file in this time. With a million deletes a day, all files take a week.
 _SCRUB_STEP_S = 60.0
-# At most 12 MiB/s, so that the log keeps most of a link.
+# Fetch at most 12 MiB/s, to leave most of the bandwidth to log replication.
 _PIECE_BYTES = 256 * 1024
 _PIECE_PAUSE_S = 0.02
 _ANSWER_S = 30.0
@@ -44,7 +45,9 @@ _THREADS_MAX = 3  # each may hold a whole file
 
 
 class ArchiveKeeper:
-    """`run` is a task of the process."""
+    """Stores, fetches and verifies this peer's copies of the archive files, which hold the records of deleted images.
+    `run` is a background task.
+    """
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
@@ -57,13 +60,13 @@ class ArchiveKeeper:
         self._hurry = asyncio.Event()
         self._totals = Totals()
         self._files: list[File] = []
-        self._held: set[int] = set()  # serials
-        self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that said they lack it too
+        self._held: set[int] = set()  # serial numbers of the files on this disk
+        self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that lack it too
         self._why = "it is fetching them"
         self._damaged = 0
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Fetch missing archive files and verify the stored files. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep())
             tasks.create_task(self._scrub())
@@ -78,14 +81,18 @@ class ArchiveKeeper:
     # -- own files ------------------------------------------------------------------------------------------------
 
     async def store(self, file: File, data: bytes) -> None:
-        """Write a file durably. It may use half of the disk's reserve, since it frees pages. Raises OSError."""
+        """Write an archive file durably. It may use half of the disk's reserve, since archiving frees database pages.
+        Raises OSError.
+        """
         if self._peer.store.free_disk_bytes() - len(data) < self._peer.limits.disk_reserve_bytes // 2:
             raise OSError(f"the disk of {self._peer.name} has no room for archive files")
         await self._in_thread(self._directory.write, file.name, data)
         self._held.add(file.serial)
 
     async def holds(self, file: File) -> bool:
-        """Read a whole file, and return whether it is sound and durable. If not, it is fetched."""
+        """Read a whole archive file, and return whether it is intact and durable. If it isn't, it is fetched again in
+        the background.
+        """
         try:
             await self._in_thread(self._directory.read, file.name)
             await self._in_thread(self._directory.sync)
@@ -105,11 +112,15 @@ class ArchiveKeeper:
         return True
 
     async def piece(self, file: File, offset: int) -> bytes:
-        """Return some bytes of a file; none at its end. Raises OSError."""
+        """Return up to `_PIECE_BYTES` of an archive file from `offset`; the result is empty at its end. Raises
+        OSError.
+        """
         return await self._in_thread(self._directory.piece, file.name, min(offset, file.size), _PIECE_BYTES)
 
     async def own_record(self, file: File, number: int) -> bytes | None:
-        """Return a packed record, or None if this peer can't read it."""
+        """Return the packed record of image `number` from this peer's copy of an archive file, or None if it can't be
+        read.
+        """
         with suppress(OSError):
             if record := await self._in_thread(self._directory.record, file.name, number):
                 return record
@@ -117,7 +128,9 @@ class ArchiveKeeper:
         return None
 
     async def record(self, number: int) -> Record | None:
-        """Return the record of an archived image; None if it has expired. Raises Unavailable if no peer gives it."""
+        """Return the record of an archived image, or None if it has expired. Raises Unavailable if neither this peer
+        nor another can provide it.
+        """
         view = self._peer.reads.view()
         file = archived.get_file(view, archived.serial_of(view, number))
         if file is None:
@@ -137,7 +150,9 @@ class ArchiveKeeper:
     # -- other peers ----------------------------------------------------------------------------------------------
 
     def _others(self) -> list[str]:
-        """The voters and learners to ask: connected ones first, and of those the leader last."""
+        """Return the other voters and learners in the order in which to query them: connected peers first, and among
+        those the leader last.
+        """
         raft = self._peer.raft
         names = self._peer.addresses.api().keys() - {self._peer.name}
         return sorted(names, key=lambda name: (not raft.is_connected(name), name == raft.leader, name))
@@ -156,7 +171,7 @@ class ArchiveKeeper:
         return answer
 
     async def is_held_by(self, name: str, file: File) -> bool:
-        """Whether another peer says that it has verified the file on its disk."""
+        """Return whether another peer confirms that it has an intact copy of an archive file."""
         try:
             await self._ask(name, file)
         except errors.RegistryError:
@@ -164,7 +179,7 @@ class ArchiveKeeper:
         return True
 
     async def needed_from(self, name: str) -> int:
-        """Return how many files this peer lacks which that one may have."""
+        """Return how many archive files are missing here that the peer `name` may have."""
         with suppress(OSError):  # then all files count as missing
             await self._look()
         return sum(name not in self._lacking.get(file.name, ()) for file in self._missing())
@@ -193,6 +208,9 @@ class ArchiveKeeper:
             await _set_within(self._wake, _CHECK_PERIOD_S)
 
     async def _look(self) -> None:
+        """Reload the list of archive files from the state, clean up the directory, and record which files are
+        present.
+        """
         view = self._peer.reads.view()
         totals = archived.totals(view)
         files = archived.files(view)
@@ -207,8 +225,11 @@ class ArchiveKeeper:
             self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.serial not in held}
 
     async def _fetch_missing(self) -> None:
-        """The newest first, since the leader may wait for it. A long run starts again now and then: the leader may not
-        have stored that file yet when it was asked."""
+        """Fetch the missing archive files from other peers, the newest first, since the leader may wait for that file.
+
+        A long run restarts periodically, because the leader may not have stored the newest file yet when it was
+        requested.
+        """
         again_at = time.monotonic() + _SCRUB_STEP_S
         sources = self._others()
         self._why = "it is fetching them"
@@ -230,7 +251,7 @@ class ArchiveKeeper:
         self._why = why
 
     async def _fetch(self, name: str, file: File) -> None:
-        await self._ask(name, file)  # it verifies its copy
+        await self._ask(name, file)  # makes that peer verify its copy
         self._lacking.get(file.name, set()).discard(name)
         pieces = []
         offset = 0
@@ -246,7 +267,7 @@ class ArchiveKeeper:
     # -- scrub and status -----------------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """Verify all files now; the status has `scrubbing` until that is done."""
+        """Start verifying all archive files. `status` reports `scrubbing` until that is done."""
         self._hurry.set()
 
     async def _scrub(self) -> None:
@@ -272,7 +293,9 @@ class ArchiveKeeper:
         return [file for file in self._files if file.images and file.serial not in self._held]
 
     def status(self) -> dict[str, Any]:
-        """`images` were ever archived; `damaged` files were found since the start."""
+        """Return the archive's counters for status output. `images` counts all images ever archived, and `damaged` the
+        corrupt files found since the process started.
+        """
         return {
             "images": self._totals.images,
             "files": len(self._files),

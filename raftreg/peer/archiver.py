@@ -40,7 +40,9 @@ _REMOVAL_LOOK_S = 0.3
 
 
 class Archiver:
-    """`run` is a task of the process; only a leader works."""
+    """Moves the tombstones of deleted images from the database into archive files while this peer leads. `run` is a
+    background task.
+    """
 
     def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
         self._peer = peer
@@ -52,7 +54,7 @@ class Archiver:
         return [f"deleted images stay in the database: {self._trouble}"] if is_current else []
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Run archive passes periodically while this peer leads. Runs until cancelled."""
         peer = self._peer
         retry = Backoff(_CHECK_PERIOD_S, _RETRY_MAX_S)
         while True:
@@ -109,7 +111,9 @@ class Archiver:
         logger.info("archive: %d deleted images are in %s", sum(len(numbers) for numbers, _ in steps), file.name)
 
     async def _until_copied(self, file: File) -> None:
-        """Wait until a majority of the voters has the file, and every connected one: each may be the only survivor."""
+        """Wait until a majority of the voters has an archive file, including every connected voter: each may become the
+        only survivor.
+        """
         raft = self._peer.raft
         began = time.monotonic()
         pause = Backoff(0.05, 10.0)
@@ -142,14 +146,19 @@ class Archiver:
 
 
 class GuardedVoterChanges(VoterChanges):
-    """New voters have the log long before the archive. Replacing all voters in a row must not lose it."""
+    """Membership changes that don't remove a running peer while the leader may need its archive files.
+
+    New voters have the log long before the archive, and replacing all voters in a row must not lose it.
+    """
 
     def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
         super().__init__(peer)
         self._keeper = keeper
 
     async def remove(self, name: str) -> None:
-        """Also raises Conflict while this leader lacks files that the running peer may have."""
+        """Remove a voter or learner as the base class does. Raise Conflict if it is connected and may have archive
+        files that this leader lacks.
+        """
         raft = self._raft
         for _ in range(_REMOVAL_LOOKS):
             can_give = raft.is_leader and name != raft.name and raft.is_connected(name)

@@ -24,17 +24,17 @@ from raftreg.state.tables import DamagedRecord, View
 logger = logging.getLogger(__name__)
 
 STEP_ROWS = 100
-"""About a millisecond."""
+"""The rows that one step of a count reads, in about a millisecond."""
 BUSY_PART = 0.02
-"""Of the time, for each count: a million images take some minutes."""
+"""The fraction of time that each count may use. A million images then take several minutes."""
 AWAY_NAMED_MAX = 100
-"""Zones that are away and have a time series of their own."""
+"""The maximum number of zones with an expired lease (state `away`) that get their own time series."""
 SERVER_ZONES_MAX = 100
-"""Zones whose servers have time series of their own, 17 each."""
+"""The maximum number of zones whose servers get their own time series, 17 per zone."""
 OWING_NAMED_MAX = 100
-"""Zones that lack base images and have a time series of their own."""
+"""The maximum number of zones with missing base images that get their own time series."""
 OTHER_ZONES = "(other)"
-"""Stands for all further zones, and for servers whose zone is unknown. No zone can have this name."""
+"""The zone label for all further zones, and for servers whose zone is unknown. No zone can have this name."""
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Result]
@@ -42,7 +42,9 @@ Steps = Generator[None, None, Result]
 
 @dataclass
 class Zones:
-    """Zones by state, and since when the first AWAY_NAMED_MAX are away, in microseconds since 1970."""
+    """The number of zones in each state. `away_since_us` holds the time since which a zone has had no lease, in
+    microseconds since 1970, for at most `AWAY_NAMED_MAX` zones.
+    """
 
     by_state: dict[str, int] = field(default_factory=lambda: {"live": 0, "away": 0, "retired": 0})
     away_since_us: dict[str, int] = field(default_factory=dict)
@@ -64,7 +66,9 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
 
 
 def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
-    """The images of `raftreg image lost`: those with data in zones that are away, and those without a copy."""
+    """Count the images that `raftreg image lost` lists: those with data only in unreachable zones, and those without
+    any copy.
+    """
     found = {"zone_away": 0, "no_copy": 0}
     after = 0
     while True:
@@ -81,7 +85,9 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
 
 
 def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums | None]:
-    """The sums of `raftreg server list`, with a bounded number of zones; None below the feature level of servers."""
+    """Compute the totals of `raftreg server list` for a bounded number of zones. Return None if the feature level has
+    no servers yet.
+    """
     if queries.level(view()) < backups.LEVEL:
         return None
     sums = Report(view(), now_us()).sums()
@@ -114,16 +120,19 @@ class BaseImages:
 
 
 def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[BaseImages | None]:
-    """None below the feature level at which zones report what they hold."""
+    """Compute the report on the distribution of base images to the zones. Return None below the feature level at which
+    zones report their base images.
+    """
     if queries.level(view()) < public_images.LEVEL:
         return None
     return BaseImages(now_us(), (yield from distribution.report(view, now_us(), distribution.Query())))
 
 
 class Census(Generic[Result]):
-    """Repeats one count when it is asked for and the state has changed. `run` is a task of the process.
+    """Caches the result of an expensive count for metrics, and recounts in the background task `run`.
 
-    With `always`, the result can change without a new revision, as ages do.
+    It recounts when the result was read and the state has changed. Set `always` if the result can change without a new
+    revision, as ages do.
     """
 
     def __init__(
@@ -137,12 +146,14 @@ class Census(Generic[Result]):
         self._asked = asyncio.Event()
 
     def latest(self) -> Result | None:
-        """The result of the last count; None before the first has ended."""
+        """Return the result of the last count, and request a new count. Return None if the last one failed or none has
+        finished.
+        """
         self._asked.set()
         return self._result
 
     async def run(self) -> None:
-        """Never returns."""
+        """Recount after each call of `latest`, if the state has changed or `always` is set. Runs until cancelled."""
         while True:
             await self._asked.wait()
             self._asked.clear()
@@ -160,7 +171,7 @@ class Census(Generic[Result]):
             except StopIteration as end:
                 result: Result = end.value
                 return result
-            except (DamagedRecord, ValueError, LookupError, TypeError) as error:  # the scrub deals with damage
+            except (DamagedRecord, ValueError, LookupError, TypeError) as error:  # the scrub handles corruption
                 logger.warning("a count for the metrics failed at a row that can't be read: %r", error)
                 return None
             await asyncio.sleep((time.perf_counter() - began) * (1 / BUSY_PART - 1))

@@ -27,7 +27,7 @@ _PROPOSE_DEADLINE_S = 5.0
 
 
 class ChangeCompactor:
-    """`run` is a task of the process; only a leader proposes."""
+    """Deletes old records of the changefeed while this peer leads. `run` is a background task."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class ChangeCompactor:
         self._settled_revision = 0
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check once a second whether change records are due for deletion. Runs until cancelled."""
         while True:
             await asyncio.sleep(_CHECK_PERIOD_S)
             try:
@@ -59,7 +59,7 @@ class ChangeCompactor:
                 logger.info("compaction: %s; the next check tries again", error.message)
 
     async def check(self) -> None:
-        """Propose the next step, if one is due."""
+        """As leader, raise the compaction floor in bounded steps until the change records that are due are deleted."""
         view = self._peer.reads.view()
         revision = self._revision(view)
         floor = self._floor(view)
@@ -84,7 +84,9 @@ class ChangeCompactor:
             floor = compacted["floor"] if compacted["more"] else step  # large changes end a step early
 
     def _settled(self, revision: int) -> int:
-        """The revision of `bootstrap_max_s` ago, as far as this process remembers."""
+        """Record the current revision, and return the revision of `bootstrap_max_s` ago, or 0 if this process is
+        younger.
+        """
         now = self._clock()
         self._seen.append((now, revision))
         while now - self._seen[0][0] > self._limits.bootstrap_max_s:

@@ -1,10 +1,10 @@
-"""Commands that apply refused because of a defect of this release. Every peer refuses the same ones."""
+"""Counts commands that the state machine refused because of a bug in this release. Every peer refuses the same ones."""
 
 from __future__ import annotations
 
 
 class FailedCommands:
-    """How many there were since this process started, and the latest."""
+    """The number of commands that failed unexpectedly in apply since this process started, with the latest error."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -1,6 +1,6 @@
 """The Raft host: a node with its links, ticks, reads and integrity checks, for any state machine.
 
-A peer of the registry (`raftreg.peer.peer`) and one of a group of gateways (`zonegw.group.replica`) extend it.
+A peer of the registry (`raftreg.peer.peer`) and a member of a gateway group (`zonegw.group.replica`) extend it.
 """
 
 from __future__ import annotations
@@ -42,14 +42,15 @@ from raftreg.storage.view import View
 logger = logging.getLogger(__name__)
 
 _HOUSEKEEPING_PERIOD_S = 1.0
-_LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
-# A commit may wait so long behind the syncs of image data. After that the disk hangs, and the pulse stops.
+_LEAVE_RETRY_S = 10.0  # The pause between attempts to give up leadership, since even a failed transfer delays writes.
+# How long a commit may wait for the syncs of image data. After that the disk counts as hung, and the pulse stops.
 _COMMIT_PULSE_MAX_S = 2.0
 
 
 @dataclass(frozen=True)
 class Runtime:
-    """What a simulation replaces of the machine: threads, fsync, the wall clock in microseconds, and the store's class.
+    """The system facilities that a simulation replaces: threads, fsync, the wall clock (in microseconds) and the store
+    class.
 
     Without `sync` a commit counts as durable when it returns, and a crash drops the open transaction.
     """
@@ -62,7 +63,9 @@ class Runtime:
 
 @dataclass(frozen=True)
 class StateMachine:
-    """With `checks`, the digest of the state is compared with that of other peers, and its rows are scrubbed."""
+    """The functions of the state machine that a `Host` replicates. With `checks`, the state's digest is compared with
+    that of other peers, and its rows are scrubbed.
+    """
 
     apply: Apply
     applied_index: Callable[[View], int]
@@ -72,7 +75,9 @@ class StateMachine:
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A peer in the network. `raft` and `api` are the addresses of peers by name, as far as the log has none."""
+    """A peer's network settings and credentials. `raft` and `api` are the configured addresses by peer name, which the
+    log may override.
+    """
 
     listen: str
     raft: Mapping[str, str]
@@ -82,10 +87,11 @@ class Endpoint:
 
 
 class Host(ABC):
-    """A voter, or an observer if the store is that of one. Call `start` within a running event loop.
+    """The base class of a running Raft peer, which connects the node to links, timers and reads.
 
-    A peer that `shares_disk` with image data keeps its pulse while it waits for that disk, other peers only while they
-    compute.
+    The store determines whether it is a voter or an observer. Call `start` within a running event loop. If the peer
+    `shares_disk` with image data, it sends keepalives (`raftreg.links.pulse`) while it waits for that disk. Other peers
+    send them only while they compute.
     """
 
     def __init__(
@@ -197,7 +203,7 @@ class Host(ABC):
         return Scrubber(self.store, begin_pass=checks.begin_pass, found=found, limits=self.limits, timing=self.timing)
 
     def on_removed(self, listener: Callable[[], None]) -> None:
-        """Call `listener` when another peer says that this one was removed for good."""
+        """Call `listener` when this peer learns that it was removed from the cluster and must stop."""
         self._removed_listeners.append(listener)
 
     def wake(self) -> None:
@@ -205,7 +211,7 @@ class Host(ABC):
         self._ticks.wake()
 
     async def start(self) -> None:
-        """Listen (a voter), dial the other voters, and run ticks."""
+        """Connect to the voters and start running ticks. A voter also listens on its Raft port."""
         self.raft.storage_reports.report(self._growth_refusal())
         await self.links.start()
         self._ticks.start()
@@ -220,29 +226,29 @@ class Host(ABC):
         await self.links.close()
 
     def close(self) -> None:
-        """Drop what is not committed. Nothing acknowledged is lost."""
+        """Close the Raft node and its store. Uncommitted changes are dropped, but nothing acknowledged is lost."""
         self.raft.close()
 
-    # -- what a program adds --------------------------------------------------------------------------------------
+    # -- hooks for subclasses -------------------------------------------------------------------------------------
 
     @abstractmethod
     def _ticked(self, seconds: float) -> None:
-        """A tick is over, which took so long."""
+        """Do the subclass's work after each Raft tick. `seconds` is the tick's duration."""
 
     @abstractmethod
     def _growth_refusal(self) -> str | None:
-        """Why this peer has no room for more."""
+        """Return why this peer lacks the free space for more data, or None if it has enough."""
 
     def _standing(self, asker: str) -> Standing:
-        """What a declared voter on an empty disk is told."""
+        """Return the response to the bootstrap query of a voter with an empty disk."""
         return standing_of(self.raft, asker)
 
     def _batch_grows(self) -> bool:
-        """Whether a tick should wait a moment for more requests."""
+        """Return whether the next tick should wait briefly, so that more requests join its batch."""
         return False
 
     def can_lead(self, voter: str) -> bool:
-        """Whether another voter can take over, as far as this leader knows."""
+        """Return whether another voter can take over leadership, as far as this leader knows."""
         return self.leadership.is_able(voter)
 
     def _leave(self, to: str | None) -> None:
@@ -256,7 +262,9 @@ class Host(ABC):
             self.raft.status.excuse_silence(stalled_s)
 
     def _busy(self) -> Busy | None:
-        """Return the next pulse, if a tick is overdue and this peer doesn't hang. Runs in the thread of the pulse."""
+        """Return the keepalive to send if a tick is overdue but this peer doesn't hang, or else None. Runs in the
+        `Pulse` thread.
+        """
         is_stalled = self.raft.stalls.present_s > 0
         self._cpu.sample(now(), time.process_time() - time.thread_time(), is_stalled=is_stalled)
         if self._shares_disk:
@@ -309,7 +317,7 @@ class Host(ABC):
             logger.error("%s", self._stuck_before)
 
     def _give_way(self, why: str, to: str | None = None) -> None:
-        """Transfer leadership to a voter that can do better."""
+        """Start a leadership transfer because of this leader's own problem `why`, at most once per `_LEAVE_RETRY_S`."""
         if self.raft.is_leader and now() - self._left_at >= _LEAVE_RETRY_S:
             self._left_at = now()
             logger.warning("%s; transferring leadership", why)
@@ -322,7 +330,7 @@ class Host(ABC):
     # -- status ---------------------------------------------------------------------------------------------------
 
     def errors(self) -> list[str]:
-        """One sentence for each thing that is known to be wrong with consensus or with this peer's data."""
+        """Return one message for each known problem with consensus or with this peer's data."""
         found = [
             self._stuck(),
             *self.integrity.errors(),

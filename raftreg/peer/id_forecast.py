@@ -14,16 +14,18 @@ from raftreg.state import queries
 from raftreg.state.tables import NUMBER_MAX, View
 
 LAST_NUMBERS = {"int32": 2**31 - 1, "int53": NUMBER_MAX}
-"""The last number for clients that store it in a signed 32-bit integer, and the last number of all."""
+"""The highest image number for clients that store it in a signed 32-bit integer, and the highest possible number."""
 WINDOW_S = 86_400.0
 SAMPLE_PERIOD_S = 300.0
 OBSERVED_MIN_S = 6 * 3600.0
-"""A rate over less time would mean nothing: gateways take blocks of thousands of numbers, which then last for days."""
+"""The shortest observation that gives a meaningful rate: gateways take blocks of thousands of numbers, which then last
+for days.
+"""
 _DAY_S = 86_400.0
 
 
 class IdForecast:
-    """Call `sample` after every tick in which entries were applied."""
+    """Estimates when the image numbers will run out. Call `sample` after every tick in which entries were applied."""
 
     def __init__(self, view: Callable[[], View], *, clock: Callable[[], float] = time.monotonic) -> None:
         self._view = view
@@ -32,13 +34,14 @@ class IdForecast:
         self._samples: deque[tuple[float, int]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 
     def sample(self) -> None:
-        """Note how many numbers are issued, at most once per SAMPLE_PERIOD_S."""
+        """Record how many image numbers have been issued, at most once per `SAMPLE_PERIOD_S`."""
         now = self._clock()
         if not self._samples or now - self._samples[-1][0] >= SAMPLE_PERIOD_S:
             self._samples.append((now, self._issued()))
 
     def status(self) -> dict[str, Any]:
-        """{"next", "remaining", "per_day", "days"}; `remaining` and `days` by the names in LAST_NUMBERS.
+        """Return the `next` image number and the consumption `per_day`, with the `remaining` numbers and `days` for
+        each limit in `LAST_NUMBERS`.
 
         `per_day` is None until OBSERVED_MIN_S have passed, and `days` also while no number is issued.
         """

@@ -1,4 +1,4 @@
-"""Whether the data of one peer are sound: digests, scrub and known damage."""
+"""Access to a peer's checks for corruption: digest comparisons, the scrub, and their findings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Integrity:
 
     @property
     def hurries(self) -> bool:
-        """Whether an operator waits for the scrub."""
+        """Whether a full-speed scrub, requested by an operator, is running."""
         return self._scrubber is not None and self._scrubber.hurries
 
     def status(self) -> dict[str, Any]:
@@ -36,8 +36,10 @@ class Integrity:
         return self._raft.damage.errors()
 
     def report(self, wanted: int | None = None) -> dict[str, Any]:
-        """The noted digests by index. The digest at a later index, `wanted`, is noted when it is reached; ask again
-        then."""
+        """Return this peer's recorded state digests by log index, with its integrity status.
+
+        The digest at a future index `wanted` is recorded when that entry is applied; call again to get it.
+        """
         digests = self._raft.digests
         if wanted is not None:
             digests.want(wanted)
@@ -57,5 +59,7 @@ class Integrity:
         }
 
     def scrub(self) -> int | None:
-        """Read all rows now. Returns the number of the pass, which `status` shows as finished at its end."""
+        """Start a full-speed scrub of all rows, unless one is running. Return the pass number, which `status` later
+        reports as finished, or None if there is no scrubber.
+        """
         return None if self._scrubber is None else self._scrubber.hurry()

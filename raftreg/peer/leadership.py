@@ -1,4 +1,4 @@
-"""Requests that wait for a leader, and leadership transfer without a failed request.
+"""Lets requests wait for a leader, and transfers leadership without failing requests.
 
 A request that finds no leader waits here for the next one, for about as long as an election takes; longer while a
 majority is linked, since the machines are then only slow. During a transfer new commands wait (`holding`) while the
@@ -26,9 +26,9 @@ from raftreg.raft.node import RaftNode
 logger = logging.getLogger(__name__)
 
 Transferred = TypedDict("Transferred", {"from": str, "to": str | None, "took_s": float})
-"""The leaders before and after a transfer."""
+"""The result of a leadership transfer: the old leader, the new leader and the duration."""
 NO_PATIENCE = -math.inf
-"""The end of the wait for a request that must not wait."""
+"""The deadline for a request that must not wait for a leader."""
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class _Waiter:
 
 @dataclass(slots=True)
 class _Transfer:
-    """One leadership transfer: to a certain voter, or with `to` None to the one with the longest log."""
+    """A leadership transfer in progress. If `to` is None, the leader chooses the successor."""
 
     to: str | None
     began: float
@@ -50,9 +50,10 @@ class _Transfer:
 
 
 class Leadership:
-    """`version` changes whenever term, leader or the link to the leader do. `holding`: no new entry may be proposed.
+    """Lets requests wait for a leader, and carries out leadership transfers.
 
-    `wake` is called when a tick is due; `clock` is monotonic, in seconds.
+    `version` changes whenever the term, the leader or the link to the leader does. While `holding` is true, no new
+    entry may be proposed. `wake` is called when a tick is due; `clock` is monotonic, in seconds.
     """
 
     def __init__(self, raft: RaftNode, limits: Limits, *, wake: Callable[[], None], clock: Callable[[], float]) -> None:
@@ -74,7 +75,7 @@ class Leadership:
         self._listeners.append(listener)
 
     def delay_transfer_while(self, busy: Callable[[], bool]) -> None:
-        """Ask no voter to take over while `busy()`: entries are under way that must commit first."""
+        """Delay every leadership transfer while `busy()` is true, so that entries in flight can commit first."""
         self._busy.append(busy)
 
     # -- waiting for a leader -------------------------------------------------------------------------------------
@@ -85,24 +86,27 @@ class Leadership:
         return self._raft.leader
 
     def patience(self) -> float:
-        """Until when a request that arrives now may wait for a leader in any case."""
+        """Return the deadline until which a request that arrives now waits for a leader. `is_over` may extend it."""
         return self._clock() + self._limits.leader_wait_s
 
     def is_over(self, until: float, latest: float) -> bool:
-        """Whether a wait has ended. While a majority is linked, it goes on after `until` for as long as a transfer may
-        take, but not after `latest`."""
+        """Return whether a request should stop waiting for a leader.
+
+        The deadline is `until`. While a majority is connected, it is extended by the time that a transfer may take, but
+        not beyond `latest`.
+        """
         now = self._clock()
         if now < until:
             return False
         return now >= min(latest, until + self._raft.pace.transfer_max_s) or not reaches_majority(self._raft)
 
     def lost_for_long(self) -> bool:
-        """Whether no leader has been known for longer than requests wait for one."""
+        """Return whether no leader has been known for longer than `leader_wait_s`."""
         since = self._leaderless_since
         return since is not None and self._clock() - since > self._limits.leader_wait_s
 
     async def known(self, until: float | None = None, latest: float = math.inf) -> str:
-        """The leader's name, as soon as one is known. Raises NoQuorum when the wait `is_over`."""
+        """Wait until a leader is known, and return its name. Raises NoQuorum at the deadline; see `is_over`."""
         deadline = self.patience() if until is None else until
         while (leader := self._raft.leader) is None:
             if not await self.changed(self.version, deadline, latest):
@@ -110,7 +114,9 @@ class Leadership:
         return leader
 
     async def changed(self, version: int, until: float, latest: float = math.inf) -> bool:
-        """Wait until `self.version` differs from `version`; False when the wait `is_over` before."""
+        """Wait until the leadership has changed since `version`, and return True. Return False at the deadline; see
+        `is_over`.
+        """
         if self.is_over(until, latest):
             return False
         if version != self.version:
@@ -120,7 +126,7 @@ class Leadership:
         return await waiter.changed
 
     def no_quorum(self) -> errors.NoQuorum:
-        """The refusal of a request that found no leader in time; it names the voters without a link."""
+        """Return the error for a request that found no confirmed leader in time. It lists the disconnected voters."""
         away = [peer for peer in self._raft.others if not self._raft.is_connected(peer)]
         if self._raft.leader is not None and reaches_majority(self._raft):
             message = f"no majority has confirmed the leader {self._raft.leader} in time; the voters may be overloaded"
@@ -156,7 +162,7 @@ class Leadership:
             listener()
 
     def expire(self) -> None:
-        """End the waiting of requests whose time is up. Call it once per `tick_s`."""
+        """Wake the requests whose wait for a leader has timed out. Call it once per `tick_s`."""
         for waiter in self._waiting:
             if self.is_over(waiter.until, waiter.latest):
                 _settle(waiter.changed, False)
@@ -165,15 +171,16 @@ class Leadership:
     # -- transfer -------------------------------------------------------------------------------------------------
 
     async def transfer(self, to: str | None = None) -> Transferred:
-        """Transfer leadership to a voter, by default the one with the longest log; return when it leads.
+        """Transfer leadership to a voter, and return when it leads. The default is a healthy voter with the longest
+        log.
 
-        Raises NotLeader or NoQuorum when this peer does not lead, BadRequest for a name that is no voter's, and
-        TransferFailed when no voter has taken over within `transfer_max_s`; then this peer continues to lead.
+        Raises NotLeader or NoQuorum if this peer does not lead, and BadRequest if `to` is not a voter. Raises
+        TransferFailed if the successor has not taken over within `transfer_max_s`; this peer then usually still leads.
         """
         return await asyncio.shield(self.begin(to))  # the caller may be cancelled; the transfer goes on
 
     def begin(self, to: str | None = None) -> asyncio.Future[Transferred]:
-        """As `transfer`, without waiting for its end."""
+        """Start a leadership transfer, and return a future for its result. See `transfer` for the errors."""
         raft = self._raft
         now = self._clock()
         if not raft.is_leader:
@@ -202,13 +209,14 @@ class Leadership:
             await self.transfer()
 
     def leave_soon(self, to: str | None = None) -> None:
-        """Begin a transfer in the background, unless one is under way."""
+        """Start a leadership transfer in the background, if this peer leads and none is in progress."""
         if self._transfer is None and self._raft.is_leader:
             self.begin(to)
 
     def _advance(self, transfer: _Transfer) -> None:
-        """One step, after a tick: wait for the target's log, hold new commands, ask the target to stand, see it
-        lead."""
+        """Advance a leadership transfer after a tick. Its stages are: wait for the target to catch up, hold back new
+        commands, request the target's candidacy, and wait until it leads.
+        """
         raft = self._raft
         now = self._clock()
         if not raft.is_leader:
@@ -254,12 +262,16 @@ class Leadership:
         return {"from": self._raft.name, "to": self._raft.leader, "took_s": self._clock() - transfer.began}
 
     def _target(self, to: str | None) -> str | None:
-        """Choose the successor among the voters that are able: a fit voter first, then the longest log."""
+        """Return the successor among the voters that can take over, or None. Unless `to` names it, prefer a voter that
+        is neither slow nor full, and then the longest log.
+        """
         able = [peer for peer in self._raft.others if to in (None, peer) and self.is_able(peer)]
         return max(able, key=lambda peer: (self.is_fit(peer), self._raft.match_index(peer) or 0, peer), default=None)
 
     def is_able(self, peer: str) -> bool:
-        """Whether another voter can take over, as far as this leader knows."""
+        """Return whether another voter can take over leadership: it is connected, is not recovering, and its clock is
+        not known to be wrong.
+        """
         return (
             peer in self._raft.others
             and self._raft.is_connected(peer)
@@ -268,7 +280,7 @@ class Leadership:
         )
 
     def is_fit(self, peer: str) -> bool:
-        """Whether another voter would keep leadership: it has not reported that it is slow or out of space."""
+        """Return whether another voter would keep leadership: it has not reported that it is slow or out of space."""
         return not self._raft.slowness.is_blocked(peer) and peer not in self._raft.storage_reports.of_others()
 
     def _unable(self, peer: str) -> str:
@@ -279,7 +291,7 @@ class Leadership:
         return f"has a wrong clock; see `{self._raft.store.program.name} status`"
 
     def _obstacle(self, to: str | None) -> str:
-        """Why leadership stays here."""
+        """Return the error message for a leadership transfer that found no successor or timed out."""
         target = self._target(to)
         if target is None and to is None:
             return "no other voter is connected and able to lead"

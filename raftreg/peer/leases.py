@@ -52,7 +52,7 @@ class LeaseReads(Protocol):
 class LeaseKeeper:
     """Decides which zones are live while this peer leads.
 
-    `run` is a task of the process; `heartbeat` is called by the API. Zones and their gateways are bounded by what is
+    `run` is a background task; `heartbeat` is called by the API. Zones and their gateways are bounded by what is
     registered: a heartbeat of an unknown zone is refused.
     """
 
@@ -92,8 +92,11 @@ class LeaseKeeper:
         return lease
 
     def relayed(self, heartbeats: Iterable[tuple[str, str, int, float, ZoneReport | None]]) -> None:
-        """Renew leases for heartbeats that another peer has answered: zone, gateway, level, age in seconds and report.
-        None begins a lease. Raises NotLeader, NoQuorum."""
+        """Renew leases from heartbeats that another peer has received and relayed.
+
+        Each is (zone, gateway, level, age in seconds, report). They never revive an expired lease. Raises NotLeader,
+        NoQuorum.
+        """
         self._require_leader()
         rows = self.zones.rows()
         now = self._clock()
@@ -102,7 +105,9 @@ class LeaseKeeper:
                 self._note(row, gateway, level, report, now - age_s)
 
     def _note(self, row: Zone, gateway: str, level: int, report: ZoneReport | None, at: float) -> None:
-        """A summary may come after a later heartbeat that took another way."""
+        """Record a heartbeat from time `at`, unless a later one is known: a relayed heartbeat may arrive out of
+        order.
+        """
         zone = row["zone"]
         last = self._gateways.get(gateway)
         if at >= self._heard.get(zone, at):
@@ -113,7 +118,7 @@ class LeaseKeeper:
             self._gateways[gateway] = _Heard(at, level)
 
     def zone_count(self) -> int:
-        """How many zones are registered."""
+        """Return the number of registered zones."""
         return self._read_head().zones
 
     def _read_head(self) -> tables.Head:
@@ -124,7 +129,9 @@ class LeaseKeeper:
         return self._head[1]
 
     def admit(self, zone: str, gateway: str, level: int) -> tuple[Zone, dict[str, Any]]:
-        """Return the zone and the answer to its heartbeat. Raises NotFound, GatewayTooOld, ZoneRetired."""
+        """Validate a gateway's heartbeat, and return the zone's row and the response. Raises NotFound, GatewayTooOld,
+        ZoneRetired.
+        """
         value = self._reads.view().get(tables.zone_key(zone))
         if value is None:
             raise errors.NotFound(f"zone {zone!r} is not registered; PUT it first", code="zone_not_found", zone=zone)
@@ -140,12 +147,16 @@ class LeaseKeeper:
         return row, {"zone": zone, "gateway": gateway, "live": True, "lease_s": self._lease_s, "level": head.level}
 
     def heard(self, zone: str) -> tuple[float | None, ZoneReport | None]:
-        """For how many seconds a zone has been silent, at least, and its last report. Only a leader knows them."""
+        """Return the seconds since a zone's last heartbeat, and its last report. The time counts at most from the start
+        of this leadership. Both are None if this peer does not lead.
+        """
         return (self._age_s(zone), self._reports.get(zone)) if self._leads() else (None, None)
 
     def levels(self) -> dict[str, int | None]:
-        """The highest feature level of every live gateway. None: its zone is live, but it has sent no heartbeat since
-        this peer began to lead. Raises NotLeader, NoQuorum.
+        """Return the highest feature level that each live gateway supports. Raises NotLeader, NoQuorum.
+
+        During the first lease period of this leader, a gateway of a live zone that has sent no heartbeat yet maps to
+        None.
         """
         self._require_leader()
         assert self._leading_since is not None
@@ -168,7 +179,9 @@ class LeaseKeeper:
             raise errors.NotLeader(leader)
 
     def _leads(self) -> bool:
-        """Whether this peer leads. Heartbeats of an earlier leadership do not count."""
+        """Return whether this peer leads. If not, drop the recorded heartbeats, so that they don't count in a later
+        leadership.
+        """
         if self._reads.freshness()["leader"] != self._name:
             self._leading_since = None
             self._heard.clear()
@@ -180,7 +193,7 @@ class LeaseKeeper:
         return True
 
     async def run(self) -> None:
-        """Check all leases a few times per term until cancelled."""
+        """Check for expired leases several times per lease period. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._lease_s / _CHECKS_PER_LEASE)
             try:
@@ -189,7 +202,7 @@ class LeaseKeeper:
                 logger.info("zone leases: %s; the next check tries again", error.message)
 
     async def check(self) -> list[str]:
-        """Let the leases lapse that were not renewed; returns their zones."""
+        """As leader, propose the expiry of the leases that were not renewed in time. Return their zones."""
         if not self._leads():
             return []
         lapsed: list[str] = []

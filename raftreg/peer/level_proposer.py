@@ -1,4 +1,4 @@
-"""Proposes the commands of the API at the right feature level, in a cluster that is new or still has its first one."""
+"""Adapts proposals to the feature level, in a cluster that is new or is still at level 1."""
 
 from __future__ import annotations
 
@@ -15,15 +15,18 @@ _LOOK_S = 0.05
 
 
 class LevelProposer:
-    """Every empty state has level 1, since a new peer may get the log from its beginning. So the first leader raises
-    the level to that of `raftreg init`, before any other command."""
+    """Wraps the proposer so that a new cluster reaches its initial feature level before any other command.
+
+    Every empty state has level 1, since a new peer may get the log from its beginning. So the first leader raises the
+    level to the one that `raftreg init` chose.
+    """
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
         self._initial = min(peer.store.identity.initial_level, tables.FEATURE_LEVEL)
 
     async def run(self) -> None:
-        """A task that ends when the initial level is in force."""
+        """Raise a new cluster to its initial feature level if this peer leads. Return once that level is in force."""
         while self._head().level < self._initial:
             if self._peer.raft.is_leader:
                 with suppress(errors.RegistryError):
@@ -33,7 +36,9 @@ class LevelProposer:
     async def propose(
         self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
     ) -> list[Result]:
-        """As `Proposer.propose`."""
+        """Replicate commands as `Proposer.propose` does. First raise a new cluster to its initial feature level, or
+        convert the commands to the first release's format where that is needed.
+        """
         head = self._head()
         propose = self._peer.proposer.propose
         if head.level < self._initial:

@@ -21,7 +21,7 @@ Document = dict[str, Any]
 
 
 def admit(view: View, proposed: Sequence[Command]) -> None:
-    """Raises LevelNotInForce when a command belongs to a feature level that is not in force yet."""
+    """Check that the feature level in force allows the proposed commands, and raise LevelNotInForce otherwise."""
     level = tables.read_shared_head(view).level
     if level >= tables.FEATURE_LEVEL:
         return
@@ -45,15 +45,20 @@ def _is_valid(command: Command, level: int | None) -> bool:
 
 
 class Levels:
-    """The feature levels as one peer knows them."""
+    """Reports the feature levels that peers and gateways support, and checks whether the cluster's level may be
+    raised.
+    """
 
     def __init__(self, peer: Peer, leases: LeaseKeeper) -> None:
         self._peer = peer
         self._leases = leases
 
     def status(self) -> Document:
-        """{"in_force", "raising", "highest", "members": [{"kind", "name", "level"}]}, without gateways unless this peer
-        leads. `level` is the highest that a member supports, None of one that is away; `highest` that of any voter."""
+        """Return the feature level in force, and the highest level that each peer and gateway supports.
+
+        Gateways are listed only on the leader. A member's `level` is None if it is unreachable. `highest` is the
+        maximum over the voters.
+        """
         head = read_head(self._peer.store.view())
         try:
             members = self._members(self._leases.levels())
@@ -63,17 +68,18 @@ class Levels:
         return {**summary, "members": members}
 
     def trouble(self) -> str | None:
-        """A sentence about a migration that is not complete, or None."""
+        """Return an error message if a migration to a higher feature level is incomplete, or else None."""
         head = read_head(self._peer.store.view())
         if not head.raising:
             return None
         return f"the migration to feature level {head.format} is not complete: `raftreg level raise` goes on with it"
 
     def target(self, wanted: int | None) -> int:
-        """The level to raise to: `wanted`, or the highest that any voter supports.
+        """Return the feature level to raise the cluster to: `wanted`, or by default the highest that any voter
+        supports.
 
-        Raises LevelHeldBack while a member does not support it, BadRequest for one below what was begun, NotLeader,
-        NoQuorum.
+        Raises LevelHeldBack if a peer or gateway does not support it, and BadRequest if a higher level is in force or
+        being migrated to. Also raises NotLeader and NoQuorum.
         """
         head = read_head(self._peer.store.view())
         members = self._members(self._leases.levels())

@@ -29,9 +29,11 @@ from raftreg.state.tables import View
 from raftreg.storage.errors import StoreError
 from raftreg.stored_peer import readable
 
-# Of one caller in an iteration. An entry costs the three peers as much as five writes in it, so it should hold many.
+# Requests taken from one caller per loop iteration. A log entry costs the three peers as much as five writes in it, so
+# it should hold many.
 _REQUESTS_AT_ONCE = 32
-_BUSY_REQUESTS = 8  # fewer that wait for a tick are no load, and are not delayed for a flood of other requests
+# With fewer waiting requests the tick runs at once, so that a flood of other requests does not delay them.
+_BUSY_REQUESTS = 8
 
 
 def _wrong_kind(config: PeerConfig) -> str:
@@ -114,7 +116,7 @@ class Peer(Host):
         self._apply_listeners.append(listener)
 
     async def stop(self) -> None:
-        """Break the links, stop the ticks, drop what is not committed. Nothing acknowledged is lost."""
+        """Stop the ticks, and close the links and the store. Nothing acknowledged is lost."""
         await super().stop()
         self.connections.close()
         self.close()
@@ -155,7 +157,9 @@ class Peer(Host):
     # -- storage --------------------------------------------------------------------------------------------------
 
     def full(self) -> str | None:
-        """Return why commands that need space are refused: no majority of the voters could store them."""
+        """Return why commands that need space are refused, or None. They are refused if no majority of the voters could
+        store them.
+        """
         reports = self.raft.storage_reports
         if reports.own is not None and self._growth_refusal() is None:  # a delete has freed space since the last check
             reports.report(None)
@@ -187,7 +191,7 @@ class Peer(Host):
     # -- status ---------------------------------------------------------------------------------------------------
 
     def status(self) -> dict[str, Any]:
-        """Plain values for `/registry/v1/status`, `raftreg status` and metrics."""
+        """Return this peer's status as plain values, for `/registry/v1/status`, `raftreg status` and metrics."""
         raft = self.raft
         full = self.forecast.full()
         return {

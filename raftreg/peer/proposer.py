@@ -55,13 +55,17 @@ _SHRINKING = frozenset(
 
 
 def weight_of(command: Command) -> int:
-    """Return how many commands this one counts as towards `entry_commands_max`: each item of its list is one."""
+    """Return a command's weight towards `entry_commands_max`: the number of its operations or image numbers, and at
+    least 1.
+    """
     fields: Mapping[str, Any] = command
     return len(fields.get("operations") or fields.get("numbers") or ()) or 1
 
 
 def _shrinks(command: Command) -> bool:
-    """Also a delete in a gateway's session."""
+    """Return whether a command is accepted while the database is full. For a session operation, the wrapped command
+    decides.
+    """
     op: str = command["op"]
     if command["op"] == "session_operation":
         with suppress(ValueError, TypeError, LookupError):
@@ -81,14 +85,19 @@ class _Submission:
     deadline: float
     future: asyncio.Future[list[Result]]
     is_bulk: bool
-    """Several commands, or operations of a session, which must keep their order."""
+    """Whether this has several commands, or operations of a session, which must keep their order. Single commands may
+    overtake it.
+    """
     proposed: bool = field(default=False)
 
 
 class Proposer:
-    """`full()` returns why growth is refused, or None; `admit` raises the refusal of a command that may not be in the
-    log yet; `wake` is called when a tick is due; `now_us` is the registry's time, which can't be written into an entry
-    while `may_date` is False."""
+    """Batches concurrent commands into Raft entries, and returns each caller's results.
+
+    `full()` returns why commands that need space are refused, or None. `admit` raises for commands that may not enter
+    the log yet. `wake` is called when a tick is due. `now_us` gives an entry's timestamp, and no entry is appended
+    while `may_date()` is false.
+    """
 
     def __init__(
         self,
@@ -125,18 +134,18 @@ class Proposer:
 
     @property
     def pending(self) -> int:
-        """Commands that were accepted and have no outcome yet."""
+        """The number of accepted commands that have no outcome yet."""
         return self._commands_waiting
 
     async def propose(
         self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
     ) -> list[Result]:
-        """Replicate the commands in this order, with no other command in between; returns one result for each.
+        """Replicate the commands in this order, with no other command in between, and return one result for each.
 
-        Waits for a leader as `Leadership` allows, by default from now, or else with that `patience`. Definite failures:
-        NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and what `admit` raises. After
-        OutcomeUnknown the commands may have been applied, or still be: repeat them only with the same idempotency key
-        or session sequence.
+        `patience` is the deadline for finding a leader, by default `Leadership.patience`. Definite failures are
+        NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and the errors of `admit`. After
+        OutcomeUnknown the commands may have been applied, or may still be: repeat them only with the same idempotency
+        key or session sequence.
         """
         if self._commands_waiting + len(commands) > self._limits.propose_queue_max:
             raise errors.Overloaded(f"{self._commands_waiting} commands wait already; try again later")
@@ -195,7 +204,7 @@ class Proposer:
             self._append(self._gather())
 
     def record_apply(self, commands: int, seconds: float) -> None:
-        """Size the next entries by the time that an entry with so many commands took to apply."""
+        """Adapt the size of future entries, given that an entry with `commands` commands took `seconds` to apply."""
         fitting = commands * ENTRY_APPLY_S / seconds if seconds > 0 else math.inf
         self._entry_commands = int(min(max(fitting, ENTRY_COMMANDS_MIN), self._limits.entry_commands_max))
 
@@ -255,8 +264,9 @@ class Proposer:
             self._wake()
 
     def _leadership_changed(self, leading: bool) -> None:
-        """When it is lost, the next leader may still commit the entries under way. Waiting commands surely did not
-        happen."""
+        """Fail all submissions when leadership is lost. Those in flight get OutcomeUnknown, since the next leader may
+        still commit them. Queued submissions were never proposed and can be retried.
+        """
         if leading:
             return
         in_flight = self._in_flight
@@ -270,7 +280,7 @@ class Proposer:
             self._fail(submission, _NotProposed())
 
     def expire(self) -> None:
-        """End submissions whose deadline has passed. Call it once per `tick_s`."""
+        """Fail the submissions whose deadline has passed. Call it once per `tick_s`."""
         now = self._clock()
         if any(submission.deadline < now for submission in self._waiting):
             expired = [submission for submission in self._waiting if submission.deadline < now]

@@ -9,12 +9,14 @@ from raftreg.raft.node import RaftNode
 
 
 def votes(raft: RaftNode) -> Check:
-    """Fails at a learner and at a recovering voter: another voter must not be stopped yet."""
+    """Return a readiness check that fails while this peer is a learner or is recovering, since no other voter may be
+    stopped then.
+    """
     return failing_if(lambda: not raft.status.may_stand(), "this peer does not vote before it has caught up")
 
 
 def readiness(peer: Peer) -> dict[str, Check]:
-    """The checks of a voter or an observer."""
+    """Return the /readyz checks of a voter or observer, by name."""
 
     async def linearizable_read() -> str | None:
         try:

@@ -26,7 +26,9 @@ _BEHIND = "this peer lags too far behind the leader to serve the read in time; a
 
 
 class Reads:
-    """After `barrier` has returned, read from `view()` before the next await."""
+    """Makes reads wait until the local state meets their consistency level. After `barrier` has returned, read from
+    `view()` before the next await.
+    """
 
     def __init__(
         self,
@@ -51,14 +53,14 @@ class Reads:
 
     @property
     def pending(self) -> int:
-        """Linearizable reads that wait."""
+        """The number of linearizable reads that are waiting."""
         return self._waiting
 
     def view(self) -> View:
         return self._raft.store.view()
 
     def freshness(self) -> dict[str, Any]:
-        """Applied index, leader and staleness for the headers of an answer."""
+        """Return the applied index, the leader and the staleness, for response headers."""
         return {
             "applied": self._raft.applied,
             "leader": self._raft.leader,
@@ -66,7 +68,9 @@ class Reads:
         }
 
     async def barrier(self, consistency: str, max_staleness_s: float | None = None) -> None:
-        """Return when a read of `view()` meets the level. Raises NoQuorum (definite), Overloaded, BadRequest."""
+        """Wait until a read of `view()` meets the consistency level. Raises NoQuorum (definite), Overloaded,
+        BadRequest.
+        """
         if consistency == "stale":
             return
         if consistency == "bounded":
@@ -92,7 +96,7 @@ class Reads:
             self._waiting -= 1
 
     async def _confirmed(self, until: float, deadline: float) -> int:
-        """A read index from the leader. Raises NoQuorum when there was none in time."""
+        """Obtain a read index, and retry when the leadership changes. Raises NoQuorum at the deadline."""
         while True:
             version = self._leadership.version
             index = await self._read_index(until, deadline)
@@ -127,7 +131,7 @@ class Reads:
                 reached.set_result(None)
 
     def expire(self) -> None:
-        """End the reads whose time is up. Call it once per `tick_s`."""
+        """Fail the reads whose deadline has passed. Call it once per `tick_s`."""
         now = self._clock()
         for until, deadline, confirmed in self._unconfirmed:
             if not confirmed.done() and self._leadership.is_over(until, deadline):
@@ -137,7 +141,9 @@ class Reads:
             self._expire_applied(now, self._leadership.lost_for_long() and not reaches_majority(self._raft))
 
     def _expire_applied(self, now: float, leaderless: bool) -> None:
-        """A read waits for its index until its deadline, but not when there is no leader to catch up with."""
+        """Fail the reads whose read index was not applied by their deadline. If `leaderless`, fail all that wait for
+        their index, since there is no leader to catch up with.
+        """
         for _, _, deadline, reached in self._for_index:
             if (leaderless or deadline <= now) and not reached.done():
                 reached.set_exception(self._leadership.no_quorum() if leaderless else errors.NoQuorum(_BEHIND))

@@ -1,12 +1,12 @@
-"""The time that a leader writes into the log: that of the voters' clocks, not of its own alone.
+"""The timestamps that a leader writes into the log. They follow the majority of the voters' clocks, not its own alone.
 
-While no majority of the clocks agrees, the time goes on from where it was, by the monotonic clock: from the moment when
-they agreed last, or from the latest entry if they haven't since this peer started. Before the first entry of a new
-registry it is that of the median clock.
+While no majority of the clocks agrees, the time advances by the monotonic clock: from the moment when they last agreed,
+or from the latest entry if they haven't since this peer started. Before the first entry of a new registry, the median
+clock is used.
 
-If the dates of the entries go back, another leader knew better, and the earlier ones were wrong. But after an outage
-entries may be applied that were written before it, and they say nothing about the time now. So another date is followed
-only if it is further from the last one than time has passed since.
+If the timestamps of the entries go back, another leader had a better time, and the earlier ones were wrong. But after
+an outage, entries may be applied that were written before it, and they show nothing about the current time. So a new
+timestamp is adopted only if it differs from the last adopted one by more than the time that has passed since.
 """
 
 from __future__ import annotations
@@ -18,13 +18,18 @@ from raftreg.config import CLOCK_SKEW_MAX_S
 from raftreg.raft.clock import now
 from raftreg.raft.clocks import Clocks
 
-_COMPARED_S = 0.1  # comparing the clocks takes tens of microseconds, and every request with a key asks for the time
+# How long a comparison of the clocks is cached. It takes tens of microseconds, and every request with an idempotency
+# key needs the time.
+_COMPARED_S = 0.1
 _UNITS = ((86_400, "days"), (3_600, "hours"), (60, "minutes"), (1, "s"))
 
 
 class RegistryTime:
-    """`name` is this peer, `wall_us` its clock, and `state_us` returns the time of the latest applied entry, or 0.
-    `has_applied_log` says of a leader whether it has applied every entry of the leaders before it."""
+    """Provides the registry's time: this peer's wall clock, corrected by the majority of the voters' clocks.
+
+    `name` is this peer, and `wall_us` its clock. `state_us` returns the timestamp of the latest applied entry, or 0.
+    `has_applied_log` returns whether a leader has applied every entry of its predecessors.
+    """
 
     def __init__(
         self,
@@ -40,21 +45,24 @@ class RegistryTime:
         self._wall_us = wall_us
         self._state_us = state_us
         self._has_applied_log = has_applied_log
-        self._known: tuple[int, float] | None = None  # a time, and when it was that
+        self._known: tuple[int, float] | None = None  # a registry time, and the monotonic time at which it held
         self._from: Literal["median", "entries", "voters"] = "median"
         self._compared_at = float("-inf")
-        self._entry_us = 0  # the date of the latest entry at the last comparison
+        self._entry_us = 0  # the timestamp of the latest entry at the last comparison
 
     def now_us(self) -> int:
-        """Microseconds since 1970. Call it at least once a second, so that it goes on where the clocks agreed last."""
+        """Return the registry's time in microseconds since 1970. Call it at least once a second, so that it can
+        continue from the moment when the clocks last agreed.
+        """
         if now() - self._compared_at > _COMPARED_S or self._from != "voters":
             self._compare()
             self._compared_at = now()
         return self._going_on_us()
 
     def may_date(self) -> bool:
-        """Whether a leader may write a date. Unless the voters' clocks agreed, it first applies all older entries, and
-        goes on from the date of the latest."""
+        """Return whether a leader may timestamp a new entry. Unless the voters' clocks have agreed, it must first apply
+        all older entries, to continue from the latest timestamp.
+        """
         self.now_us()
         return self._from == "voters" or self._has_applied_log()
 
@@ -73,7 +81,9 @@ class RegistryTime:
             self._known = self._wall_us() + round((self._clocks.middle_s() or 0.0) * 1e6), now()
 
     def _follow(self, state_us: int) -> None:
-        """Go on from the date of the latest entry, or from where the time was."""
+        """Adopt the latest entry's timestamp as the current time, if it is the first one seen or has jumped by more
+        than the elapsed time. Otherwise the time keeps running.
+        """
         is_new = state_us != self._entry_us
         self._entry_us = state_us
         followed_us, at = self._known or (0, now())
@@ -84,11 +94,11 @@ class RegistryTime:
             self._known = self._going_on_us(), now()
 
     def is_wrong_here(self) -> bool:
-        """Whether the clock of this peer differs from those of the majority."""
+        """Return whether this peer's clock differs from the majority's by more than the allowed skew."""
         return bool(self._clocks.correction_s())
 
     def errors(self) -> list[str]:
-        """What an operator must set right: a sentence for each clock."""
+        """Return messages for the operator about clocks that are wrong or disagree."""
         if self._clocks.disagree():
             skews = ", ".join(f"{voter} {_ahead(skew.ahead_s)}" for voter, skew in self._clocks.skews().items())
             return [
@@ -108,7 +118,8 @@ class RegistryTime:
         ]
 
     def status(self) -> dict[str, Any]:
-        """How far this peer's clock is ahead of the majority's, and the other voters' clocks of this one; in seconds.
+        """Return the seconds by which this peer's clock is ahead of the majority's, and each voter's ahead of this
+        peer's.
 
         `ahead_s` is None when too few clocks are known or they disagree. A single voter has nothing to compare with.
         """

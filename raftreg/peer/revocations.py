@@ -1,4 +1,4 @@
-"""Passes the revocations of the replicated state to the TLS contexts of this peer."""
+"""Passes the certificate revocations in the replicated state to this peer's TLS contexts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from raftreg.state.tables import REVOCATIONS
 
 
 class RevocationWatch:
-    """Call `check` whenever entries were applied. Those of the state on disk are in force before anything listens."""
+    """Keeps this peer's certificate revocations in step with the replicated state.
+
+    Call `check` whenever entries were applied. The constructor loads the stored revocations, so they are in force
+    before anything listens.
+    """
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer

@@ -21,13 +21,15 @@ _CHANGES_PER_S_MAX = 500
 
 
 class RulePass:
-    """`run` is a task of the process; only a leader proposes."""
+    """Applies changed replication rules to existing images, in steps, while this peer leads. `run` is a background
+    task.
+    """
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Poll for pending work on replication rules, and as leader propose its steps. Runs until cancelled."""
         while True:
             await asyncio.sleep(_CHECK_PERIOD_S)
             try:

@@ -1,4 +1,4 @@
-"""Why there is no leader, or a recovery doesn't end: a sentence with the way out, for errors, answers and the log."""
+"""Explains why there is no leader or why a recovery doesn't end, with the remedy, for errors and the log."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from raftreg.raft.node import RaftNode
 
 
 def _unable(raft: RaftNode) -> tuple[list[str], list[str]]:
-    """The voters without a link, and the others that recover."""
+    """Return the disconnected voters, and the remaining voters that are recovering."""
     away = [peer for peer in raft.others if not raft.is_connected(peer)]
     present = (peer for peer in raft.status.voters if peer not in away)
     return away, sorted(filter(raft.status.is_known_to_recover, present))
 
 
 def reaches_majority(raft: RaftNode) -> bool:
-    """Whether this peer is linked to enough voters for a leader."""
+    """Return whether a majority of the voters is reachable from this peer and is not recovering."""
     return 2 * sum(map(len, _unable(raft))) < len(raft.status.voters)
 
 
 def why_no_leader(raft: RaftNode) -> str:
-    """What keeps the voters from electing a leader, as far as this peer knows."""
+    """Return a message on what keeps the voters from electing a leader, as far as this peer knows."""
     voters = raft.status.voters
     (away, recovering) = _unable(raft)
     needed = len(voters) // 2 + 1
@@ -38,7 +38,7 @@ def why_no_leader(raft: RaftNode) -> str:
 
 
 def why_recovery_waits(raft: RaftNode) -> str | None:
-    """Why this voter can't end its recovery under the present leader; None: nothing is in its way."""
+    """Return a message if this voter's recovery can't end because other voters are unreachable, or else None."""
     away = [peer for peer in raft.others if not raft.is_connected(peer)]
     if not raft.recovering or not away:
         return None

@@ -1,4 +1,4 @@
-"""Decides when a leader transfers leadership of its own accord: its disk is full or slow, or it is blocked.
+"""Decides when a leader gives up leadership because its disk is full or slow, or its event loop is blocked.
 
 A successor must lack the leader's fault, so voters that are equally full or slow keep their leader.
 """
@@ -32,7 +32,7 @@ class Transfer(NamedTuple):
 
 
 class Succession:
-    """Compares this peer with the voters that could succeed it.
+    """Decides whether this leader should transfer leadership to a voter with more free space or a faster disk or CPU.
 
     `can_lead(voter)` is required of every successor, and `is_fit(voter)` of the successor of a slow leader.
     """
@@ -70,7 +70,9 @@ class Succession:
         return self._slow_commits >= _COMMITS_IN_A_ROW
 
     def decide(self) -> Transfer | None:
-        """Return the transfer that is due. Call it after each sample of `Slowness`, at followers too."""
+        """Return the leadership transfer to start now, or None. Call it after each sample of `Slowness`, on followers
+        too.
+        """
         if not self._raft.is_leader:
             self._samples_as_leader = 0
             return None
@@ -85,7 +87,8 @@ class Succession:
         return self._for_lagging_disk() or self._for_blocked_loop()
 
     def _is_transfer_futile(self) -> bool:
-        """Whether this slow leader has taken over from another that resigned, and has not been quick since.
+        """Return whether another transfer is pointless: this leader has been slow ever since it took over from a leader
+        that resigned.
 
         For example, all voters may have a CPU limit that only the leader reaches. Each successor would be as slow.
         """
@@ -115,7 +118,9 @@ class Succession:
         return None
 
     def _first_fit(self, voters: Iterable[str]) -> str | None:
-        """Choose a successor. A voter that has resigned is the last resort, and none for a leader that has too."""
+        """Return the first suitable successor in `voters`, or None. A voter that recently resigned leadership is the
+        last resort, and is excluded if this leader has recently resigned too.
+        """
         slowness = self._raft.slowness
         fit = [voter for voter in voters if self._can_lead(voter) and self._is_fit(voter)]
         if slowness.own.has_resigned:
@@ -123,7 +128,7 @@ class Succession:
         return min(fit, key=slowness.has_resigned, default=None)
 
     def error(self) -> str | None:
-        """Return a sentence for the status if this peer is slow."""
+        """Return an error message for the status if this peer's disk or event loop is slow, or else None."""
         raft = self._raft
         if self.has_slow_disk:
             return (

@@ -1,4 +1,4 @@
-"""When the ticks of the Raft node run: after all readable input was read, and every `tick_s` unless the node rests.
+"""Schedules the Raft node's ticks: after all readable input was read, and every `tick_s` unless the node is idle.
 
 A tick puts all waiting requests into one batch, which shares one fsync. So after `wake` the event loop polls once more
 before the tick runs, and every request that is readable by then joins the batch. Listeners take only
@@ -27,10 +27,11 @@ _BLOCKED_MIN_S = 0.01
 
 
 class TickLoop:
-    """Runs ticks on the event loop in which it is started. `after_tick(seconds)` is called after each of them, and
-    `every_period` once per `tick_s` after that. A tick that is due waits a bounded time while `more_to_come()`.
-    `rest_s()` says after a tick for how long none is needed without a `wake`; periods pause for that time.
-    `due_in_s()` may ask for a tick before the period ends.
+    """Runs the Raft node's ticks on the event loop in which it is started.
+
+    `after_tick(seconds)` is called after each tick, followed by `every_period` once per `tick_s`. A due tick waits a
+    bounded time while `more_to_come()` is true. After a tick, `rest_s()` returns for how long none is needed without a
+    `wake`; the periodic timer pauses (rests) for that time. `due_in_s()` may request a tick before the period ends.
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
 
@@ -77,7 +78,7 @@ class TickLoop:
         self.blocked_s = 0.0
 
     def start(self) -> None:
-        """Call within a running event loop."""
+        """Start running ticks on the current event loop, and start the watchdog thread if it is enabled."""
         self._loop = asyncio.get_running_loop()
         if self._watched:
             threading.Thread(target=self._watch, name="tick-watchdog", daemon=True).start()
@@ -89,22 +90,24 @@ class TickLoop:
             self._timer.cancel()
 
     def wake(self) -> None:
-        """A tick is due. Several calls before it cause one tick."""
+        """Schedule a tick. Several calls before it runs cause only one tick."""
         if self._due or self._loop is None:
             return
         self._due = True
         self._loop.call_soon(self._gather, self._loop.time() + GATHER_MAX_S)
-        if self._loop.time() >= self._period_ends_at:  # a rest has put the timer off
+        if self._loop.time() >= self._period_ends_at:  # the timer was postponed while the node was idle
             self._begin_period()
 
     def progressed(self) -> None:
-        """The tick has applied an entry, so the disk answers. After a restart it may have to apply many at once."""
+        """Reset the watchdog, because the running tick has applied an entry. After a restart, one tick may have to
+        apply many.
+        """
         if self._started_at is not None:
             self._started_at = time.monotonic()
 
     @property
     def stuck_s(self) -> float:
-        """For how long the tick under way has made no progress; 0 between ticks. Any thread may ask."""
+        """The seconds for which the running tick has made no progress, or 0 between ticks. Any thread may read it."""
         started = self._started_at
         return 0.0 if started is None else time.monotonic() - started
 
@@ -155,7 +158,9 @@ class TickLoop:
         return f"a tick failed: {error!r}"
 
     def _rest(self, *, may_begin: bool) -> None:
-        """Begin a rest, or shorten it. Setting the timer after every tick would slow a busy peer down."""
+        """Postpone the periodic timer of an idle node if `may_begin`, or else bring a postponed timer forward when
+        needed. Setting the timer after every tick would slow a busy peer down.
+        """
         if self._loop is None or self._due:
             return
         at = self._loop.time()
@@ -184,7 +189,9 @@ class TickLoop:
         self.wake()
 
     def _measure_blocking(self, ended_at: float) -> None:
-        """Count a period that has ended late as blocked, apart from its CPU time. When the wait began is unknown."""
+        """Add a timer period that ended late to `blocked_s`, minus its CPU time. The whole period counts, because it is
+        unknown when the blocking began.
+        """
         computed_s = self._cpu_s() - self._cpu_before_s
         self._cpu_before_s += computed_s
         if self._timer is not None and ended_at - self._timer_at - computed_s > _BLOCKED_MIN_S:
@@ -192,9 +199,10 @@ class TickLoop:
             self.blocked_s += ended_at - began_at - computed_s
 
     def _watch(self) -> None:
-        """A leader whose disk hangs must not stay leader: when its process ends, the others elect another one.
+        """End the process if a tick makes no progress for `tick_max_s`, so that a leader whose disk hangs is replaced.
 
-        It must have seen the tick several times: after a suspension of the machine a tick seems long, and goes on.
+        This watchdog thread must see the same tick in several checks: after a suspension of the machine a tick seems
+        long, but continues.
         """
         pause = threading.Event()
         seen = None

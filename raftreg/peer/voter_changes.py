@@ -1,4 +1,4 @@
-"""Changes of the voters while the registry runs: what a leader refuses beforehand, and waiting for the commit.
+"""Online membership changes: the leader validates a change, appends it and waits for its commit.
 
 Why single changes are safe: `raftreg.raft.membership`.
 """
@@ -17,11 +17,13 @@ from raftreg.raft.clock import now
 from raftreg.raft.membership import Member, Membership
 
 CAUGHT_UP_ENTRIES = 64
-"""A peer has caught up when it lacks at most this many log entries: it has them a moment later."""
+"""The most log entries that a peer may lack and still count as caught up, since it gets them a moment later."""
 
 
 class MemberStatus(TypedDict):
-    """One voter or learner. `connected` and `behind` (log entries that it lacks) are known to the leader only."""
+    """The status of one voter or learner. Only the leader knows `connected` and `behind`, the number of log entries
+    that it lacks.
+    """
 
     votes: bool
     raft: str
@@ -31,7 +33,7 @@ class MemberStatus(TypedDict):
 
 
 class VoterChanges:
-    """Every change is safe to repeat: what is done already succeeds again.
+    """Adds, promotes, moves and removes peers of a running cluster. Every change is idempotent.
 
     In a group of gateways (`is_group`) a witness has no API, and a single voter may move: no client uses its addresses.
     """
@@ -44,10 +46,10 @@ class VoterChanges:
         self._waiting: dict[asyncio.Future[str | None], None] = {}
         self._raft.on_leadership(self._leadership_changed)
 
-    # -- what is so ------------------------------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------------------------
 
     def members(self) -> dict[str, MemberStatus]:
-        """All voters and learners by name."""
+        """Return the status of all voters and learners, by name."""
         raft = self._peer.addresses.raft()
         api = self._peer.addresses.api()
         return {
@@ -62,11 +64,11 @@ class VoterChanges:
         }
 
     def removed(self) -> list[str]:
-        """Names of peers that were removed."""
+        """Return the names of the removed peers."""
         return sorted(self._raft.members.effect.removed)
 
     def incarnation(self, name: str) -> int:
-        """Which peer of that name this is; raises NotFound."""
+        """Return a member's incarnation, which distinguishes machines that have used the same name. Raises NotFound."""
         return self._member(name).incarnation
 
     def _member(self, name: str) -> Member:
@@ -85,14 +87,18 @@ class VoterChanges:
         return None if match is None else self._raft.journal.last_index - match
 
     def _has_caught_up(self, name: str, least: int = 1) -> bool:
-        """Whether a peer has nearly the whole log, and has acknowledged it at least up to index `least`."""
+        """Return whether a peer has nearly the whole log, has acknowledged at least index `least`, and is not
+        recovering.
+        """
         behind = self._behind(name)
         acknowledged = name == self._raft.name or (self._raft.match_index(name) or 0) >= least
         recovers = self._raft.status.is_known_to_recover(name)
         return behind is not None and behind <= CAUGHT_UP_ENTRIES and acknowledged and not recovers
 
     def _may_answer_yet(self, name: str) -> bool:
-        """Whether a connected voter has not told this leader yet what it has."""
+        """Return whether this leader still awaits the first acknowledgement of a connected voter that is not
+        recovering.
+        """
         raft = self._raft
         return raft.is_connected(name) and not raft.match_index(name) and not raft.status.is_known_to_recover(name)
 
@@ -180,10 +186,15 @@ class VoterChanges:
             await self._change(members.with_member(name, member._replace(raft=raft, api=api)))
 
     def _next_index(self, members: Membership, name: str) -> int:
-        """That of the next log entry; after a restore from a backup, an index may have been used before."""
+        """Return the incarnation for a new peer: the next log index, but above the name's previous incarnation. After a
+        restore from a backup, an index may have been used before.
+        """
         return max(self._raft.journal.last_index, members.incarnation(name)) + 1
 
     def _of_leader(self) -> Membership:
+        """Return the current membership as the base of a change. Raises NotLeader, or Unavailable while another change
+        is pending.
+        """
         if not self._raft.is_leader:
             raise errors.NotLeader(self._raft.leader)
         if not self._raft.membership_changes.none_pending():
@@ -196,8 +207,9 @@ class VoterChanges:
                 raise errors.Conflict(f"{other} has that address already; give {name} addresses of its own")
 
     async def _confirm_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
-        """Wait until a quorum of the new set has responded to a new heartbeat: the link to a voter that has just been
-        lost still looks open. Raises as `_able`."""
+        """Wait until a quorum of the membership `wanted` has responded to a new heartbeat, since the link to a voter
+        that has just failed still looks open. Raises NoQuorum, Conflict and the errors of `_of_leader`.
+        """
         reads = self._raft.reads
         name = self._raft.name
         next_round = reads.round + 1
@@ -215,8 +227,9 @@ class VoterChanges:
             self._of_leader()
 
     def _able(self, wanted: Membership, promoted: str | None, away: str | None) -> set[str]:
-        """The voters of the new set that are connected and up to date, without `away`. Raises Conflict if they could
-        commit nothing; NoQuorum if this is not known yet."""
+        """Return the voters of `wanted` that are connected and up to date, except `away`. Raises Conflict if they are
+        no quorum, or NoQuorum if outstanding responses may still complete it.
+        """
         able = {
             voter
             for voter in wanted.voters - {away}
@@ -241,9 +254,10 @@ class VoterChanges:
         return able
 
     async def _change(self, wanted: Membership) -> None:
-        """Append the set and wait until it is committed.
+        """Append the new membership to the log, and wait until it is committed.
 
-        Raises Unavailable when this leader can't do that now, and OutcomeUnknown when it loses leadership meanwhile.
+        Raises Unavailable if this leader can't append it now, and OutcomeUnknown after a timeout or the loss of
+        leadership.
         """
         done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
         self._waiting[done] = None
@@ -273,7 +287,7 @@ class VoterChanges:
 
 
 def _listeners(raft: str, api: str) -> set[str]:
-    """The two addresses of a peer, both as HOST:PORT."""
+    """Return a peer's Raft and API addresses as HOST:PORT, leaving out empty ones."""
     return {raft, api.partition("://")[2]} - {""}
 
 

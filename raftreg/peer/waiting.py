@@ -1,4 +1,4 @@
-"""The process of a declared voter while it waits for its store: it answers probes, and stops when it is told to."""
+"""Runs a voter with an empty disk until it can bootstrap or join a cluster. Meanwhile it serves health probes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from raftreg.service import service_manager
 async def decision_of(
     founding: Founding, listen: tuple[str, int], monitoring: tuple[str, int] | None, stop: asyncio.Event
 ) -> Found | Join | None:
-    """None: `stop` was set first. Raises OSError if an address is in use."""
+    """Serve health probes until this voter has decided to bootstrap or join a cluster, and return the decision.
+
+    Return None if `stop` is set first. Raises OSError if an address is in use.
+    """
 
     async def has_store() -> str:
         return founding.waits_for

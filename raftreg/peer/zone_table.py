@@ -1,4 +1,4 @@
-"""The zones of a peer's state, decoded, and kept up to date by the change records: no caller reads all rows again."""
+"""A cache of the decoded zones in a peer's state. It is updated from change records, to avoid rereading all rows."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ _DIGEST_BYTES = 32
 
 
 class ZoneTable:
-    """The *directory* is what gateways need of all zones: their gateways, and whether they are retired."""
+    """Caches the decoded zone rows, and the zone *directory* for gateways: each zone's gateways and whether it is
+    retired.
+    """
 
     def __init__(self, view: Callable[[], View]) -> None:
         self._view = view
@@ -39,13 +41,14 @@ class ZoneTable:
         return self._rows
 
     def digest(self) -> str:
-        """Return a digest of the directory. It is the same at all peers, and leases don't change it."""
+        """Return a digest of the zone directory. It is the same at all peers, and leases don't change it."""
         self.rows()
         return f"{self._sum % 256**_DIGEST_BYTES:x}"
 
     def directory(self) -> bytes:
-        """Return {"zones": [{"zone", "version", "gateways", "retired"}]} in msgpack and Zstandard. `version` is one
-        that had this content."""
+        """Return the zone directory as Zstandard-compressed msgpack: {"zones": [{"zone", "version", "gateways",
+        "retired"}]}. `version` is a version at which the zone had this content, not necessarily the latest.
+        """
         self.rows()
         if self._compressed is None:
             page = wire.encode_page("zones", list(self._entries.values()), {}, as_msgpack=True)
@@ -53,7 +56,11 @@ class ZoneTable:
         return self._compressed
 
     def _changed(self, view: View, revision: int) -> list[Zone]:
-        """Zones are never removed, and each change of one has a record, except for the progress of a retirement."""
+        """Return the zones that changed since the cached revision, or all zones if the change records are too many or
+        missing.
+
+        Zones are never removed, and each change of a zone has a record, except for the progress of a retirement.
+        """
         count = revision - self._revision
         if 0 < count <= len(self._rows) // 2 and self._revision + 1 >= queries.compaction_floor(view):
             changes = queries.changes_since(view, self._revision, count, _CHANGES_BYTES_MAX)

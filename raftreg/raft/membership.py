@@ -7,10 +7,10 @@ is never part of a quorum. A second change makes it a voter.
 Two sets that differ by one voter have no disjoint majorities, which keeps Raft's guarantees under these rules:
 - There is never more than one uncommitted change. A leader begins one only after it has committed an entry of its own
   term (`MembershipChanges.objection`): otherwise an older leader's change could return and commit beside it.
-- Peers answer learners as they do voters, since a learner may have become one by an entry that they don't have yet, and
-  a majority may need their vote. A candidate and a leader count only the voters of their own set, and no peer stands
-  for election that isn't one of them. One that hears of a later set than its log has is neither any more: its votes
-  were counted in the earlier one.
+- Peers respond to learners as they do to voters, since a learner may have been promoted by an entry that they don't
+  have yet, and a majority may need their vote. A candidate and a leader count only the voters of their own set, and no
+  peer stands for election that isn't one of them. A candidate or leader that learns of a later set than its log has
+  steps down: its votes were counted in the earlier set.
 - A leader doesn't remove itself: it transfers leadership, and its successor removes it.
 - No recovery (`raftreg.raft.recovery`) ends while a change is not committed: a removed voter may still hold a vote that
   the recovering one has forgotten.

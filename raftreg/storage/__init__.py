@@ -1,1 +1,1 @@
-"""One LMDB environment per peer: identity, log, generations of the state, and snapshots of them as files."""
+"""A peer's store: one LMDB environment with its identity, Raft log and replicated state. Also snapshot files."""

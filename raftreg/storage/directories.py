@@ -1,4 +1,5 @@
-"""Directories that an operator may have prepared: a new disk, a link to one, or an empty directory with its owner.
+"""Fills and empties directories that an operator may have prepared: a mount point, a symlink, or an empty directory
+with the right owner.
 
 Such a directory can't be renamed or replaced, so commands fill it and empty it where it is.
 """
@@ -14,15 +15,17 @@ from pathlib import Path
 from raftreg.storage.durable import built, sync_directory
 
 CLAIM_FILE = ".join"
-"""See `raftreg.credentials.invitations`."""
+"""The file that a joining machine keeps in its new directory; see `raftreg.credentials.invitations`."""
 _UNFINISHED = ".unfinished"
-# What ext4, ZFS, NFS servers and macOS put on an empty disk.
+# The entries that ext4, ZFS, NFS servers and macOS create on an empty disk.
 _OF_FILE_SYSTEM = {"lost+found", ".zfs", ".snapshot", ".snapshots", ".fseventsd", ".Spotlight-V100", ".DS_Store"}
 _STORE = "store"  # it may be a disk of its own
 
 
 def is_vacant(path: Path, last: str) -> bool:
-    """Whether `filled` may use this directory: it is missing, has no content, or `filled` was interrupted there."""
+    """Return whether `filled` may use a directory: it is missing, has no content, or `filled` was interrupted there
+    before the file `last` appeared.
+    """
     if not path.is_dir():
         return not path.exists()
     if (path / _UNFINISHED).exists():
@@ -33,7 +36,8 @@ def is_vacant(path: Path, last: str) -> bool:
 
 @contextmanager
 def filled(path: Path, last: str) -> Iterator[Path]:
-    """Yield an empty directory. When the block ends, its content is on disk in `path`, which must be vacant.
+    """Yield a temporary directory, and move its content durably to `path` when the block ends. `path` must pass
+    `is_vacant`.
 
     The file `last` appears after all others, so a directory that has it is complete.
     """
@@ -54,8 +58,11 @@ def filled(path: Path, last: str) -> Iterator[Path]:
 
 
 def move_into_place(source: Path, target: Path, last: str) -> None:
-    """Rename `source`, or move its content, ending with `last`, if `target` is a directory or on another disk. Call it
-    again after an interruption. The caller syncs the parent of `target`."""
+    """Move `source` to `target`. If `target` is a directory or on another disk, move the entries one by one, with the
+    file `last` at the end.
+
+    Call it again after an interruption. The caller syncs the parent of `target`.
+    """
     if source.is_dir():
         target = target.resolve()
     if not target.is_dir():
@@ -80,8 +87,9 @@ def move_into_place(source: Path, target: Path, last: str) -> None:
 
 
 def move_aside(file: Path, name: str) -> Path:
-    """Rename the directory of `file` to `name`, and return it. A link or mount point stays: then `name` is made in it,
-    and gets the file."""
+    """Rename the directory that contains `file` to `name`, and return the new path. If it is a symlink or a mount
+    point, move only the file, into a subdirectory `name`.
+    """
     directory = file.parent
     if not directory.is_symlink():
         try:

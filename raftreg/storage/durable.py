@@ -1,7 +1,7 @@
-"""Changes of files and directories that are complete and durable, or did not happen.
+"""Atomic, durable changes of files and directories.
 
-Offline commands change the disk only so, or by one commit of LMDB. Therefore each of them can be repeated after a kill
-at any point.
+Offline commands change the disk only in this way, or by one LMDB commit. Therefore each of them can be repeated after a
+kill at any point.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def sync_directory(path: Path) -> None:
 
 
 def replace_file(file: Path, text: str) -> None:
-    """Replace a file, or create it."""
+    """Create or replace a text file, atomically and durably."""
     fresh = file.with_name(f".{file.name}.new")
     fresh.write_text(text, encoding="utf-8")
     _sync(fresh)
@@ -29,7 +29,7 @@ def replace_file(file: Path, text: str) -> None:
 
 @contextmanager
 def built(path: Path, part: str = "") -> Iterator[Path]:
-    """Yield an empty directory beside `path`. When the block ends, it becomes `path`, or its `part` does.
+    """Yield a temporary directory beside `path`. When the block ends, rename it, or its entry `part`, to `path`.
 
     `path` appears by one rename, with everything in it on disk. A process that is killed before leaves a hidden
     directory, which the next call deletes.

@@ -1,4 +1,4 @@
-"""The files of a declared voter until it has a store (`raftreg.raft.founding`): its disk's ID, and its permit."""
+"""The files of a voter that has no store yet: its disk ID and the permit to bootstrap. See `raftreg.raft.founding`."""
 
 import os
 import secrets
@@ -11,7 +11,9 @@ _DISK_ID = "empty-disk"
 
 
 def disk_id(data_dir: Path) -> str:
-    """The ID of an empty disk. It is made once, where the store will be: that may be a disk of its own."""
+    """Return the random ID of an empty disk, and create it on first use. It is kept in the store's directory, which may
+    be a separate disk.
+    """
     file = store_path(data_dir) / _DISK_ID
     if not file.exists():
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -20,22 +22,24 @@ def disk_id(data_dir: Path) -> str:
 
 
 def has_begun_to_wait(data_dir: Path) -> bool:
-    """Whether a process has started on this disk, and has no store yet."""
+    """Return whether a voter has started on this empty disk and has not yet bootstrapped or joined a cluster."""
     return os.path.exists(store_path(data_dir) / _DISK_ID)
 
 
 def forget_disk_id(data_dir: Path) -> None:
-    """Call it before a store is used: if that is deleted later, the disk must not pass for one that never voted."""
+    """Delete the ID of the empty disk. Call it before a store is used: if the store is deleted later, the disk must not
+    pass for one that never voted.
+    """
     _delete(store_path(data_dir) / _DISK_ID)
 
 
 def permit_file(data_dir: Path) -> Path:
-    """The file with which an operator allows one bootstrap, despite `bootstrap = false`."""
+    """Return the path of the file with which an operator allows one bootstrap, despite `bootstrap = false`."""
     return data_dir / "bootstrap"
 
 
 def forget_permit(data_dir: Path) -> None:
-    """Call it before a store is used."""
+    """Delete the file that allows one bootstrap. Call it before a store is used."""
     _delete(permit_file(data_dir))
 
 

@@ -1,4 +1,4 @@
-"""Why a store can't be used."""
+"""The errors that are raised when a peer's store can't be used."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class NeverStarted(StoreError):
 
 
 DAMAGE = (DamagedRecord, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
-"""What reading or writing a damaged store raises."""
+"""The exception types that reading or writing a corrupt store raises."""
 
 
 def damaged(peer: str | None, path: Path, what: str, program: Program = REGISTRY) -> StoreError:
-    """The error for a disk whose content contradicts itself."""
+    """Return the error for a corrupt store, with advice for the operator. `what` describes the corruption."""
     return StoreError(
         f"the store of peer {peer or 'unknown'} in {path} is damaged: {what}. What is on this disk cannot be trusted: "
         f"check the disk, move this directory away and run `{program.name} rejoin`."

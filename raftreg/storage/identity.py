@@ -30,13 +30,15 @@ RECOVERING = b"recovering"
 
 @dataclass(frozen=True)
 class Identity:
-    """Which cluster and peer this store belongs to. Written by `initialise` and compared at every start; `raftreg peer
-    rewrite` and `raftreg recover` write another one while the peer is stopped.
+    """The record of which cluster and peer a store belongs to.
 
-    `peers` are the voters with which the generation began, without observers. `previous_peers`: see
-    `raftreg.raft.voter_set`. A peer that `joined` later isn't among `peers`; `incarnation`: see
-    `raftreg.raft.membership`. `initial_level` is the feature level with which a new cluster begins. `first_disks`: see
-    `raftreg.raft.founding`.
+    `initialise` writes it, and every start checks it. `raftreg peer rewrite` and `raftreg recover` replace it while the
+    peer is stopped, which begins a new membership generation.
+
+    `peers` are the voters with which that generation began, and `previous_peers` those before it
+    (`raftreg.raft.voter_set`). A peer that `joined` was added later. `incarnation` distinguishes machines that reuse a
+    name (`raftreg.raft.membership`). `initial_level` is the feature level with which a new cluster begins.
+    `first_disks` are the disk IDs at bootstrap (`raftreg.raft.founding`).
     """
 
     format: int
@@ -91,7 +93,9 @@ def initialise(
 
 
 def initialise_as(data_dir: Path, like: Identity, *, recovering: bool = False) -> Identity:
-    """The same for an identity, which gets a new `store_id`."""
+    """Create an empty store with the identity `like` and a new `store_id`, and return that identity. Raises
+    StoreError.
+    """
     identity = dataclasses.replace(like, store_id=secrets.token_hex(8))
     peer = identity.peer
     observer = identity.observer
@@ -114,8 +118,9 @@ def initialise_as(data_dir: Path, like: Identity, *, recovering: bool = False) -
 
 @contextmanager
 def new_store(data_dir: Path) -> Iterator[Path]:
-    """Yield a temporary data directory. The store that the block makes there is moved to `data_dir` at once when it
-    ends. Raises StoreError when `data_dir` already holds a store."""
+    """Yield a temporary data directory in which to build a store, and move the store atomically to `data_dir` when the
+    block ends. Raises StoreError if `data_dir` already holds a store.
+    """
     path = store_path(data_dir)
     if has_store(data_dir):
         raise StoreError(
@@ -124,7 +129,7 @@ def new_store(data_dir: Path) -> Iterator[Path]:
         )
     path.mkdir(parents=True, exist_ok=True)
     path.chmod(0o700)
-    (path / "lock.mdb").touch()  # by the owner of the store: otherwise by the first one who reads it
+    (path / "lock.mdb").touch()  # create it as the store's owner; otherwise the first reader would own it
     # Only the file moves, not its directory, which may be a mount point.
     with built(path / DATA, f"{store_path(Path())}/{DATA}") as unfinished:
         yield unfinished
@@ -133,23 +138,23 @@ def new_store(data_dir: Path) -> Iterator[Path]:
 
 
 def store_path(data_dir: Path) -> Path:
-    """The directory of the LMDB environment in a data directory."""
+    """Return the directory of the LMDB environment in a data directory."""
     return Path(data_dir) / "store"
 
 
 def has_store(data_dir: Path) -> bool:
-    """Whether a data directory holds a store. A store that is being built is none yet."""
+    """Return whether a data directory holds a store. A store that is still being built does not count."""
     return (store_path(data_dir) / DATA).exists()
 
 
 def check_content(path: Path, program: Program = REGISTRY) -> None:
-    """Raise StoreError if the file lost its content, which LMDB would take for a new one."""
+    """Raise StoreError if the LMDB data file is empty, because LMDB would treat it as a new database."""
     if not (path / DATA).stat().st_size:
         raise damaged(None, path, f"{DATA} is empty", program)
 
 
 def read_identity(data_dir: Path) -> Identity:
-    """The identity of a store, also while its process runs. Raises StoreError when there is none."""
+    """Read the identity of a store, even while its peer runs. Raises StoreError if the store is missing or corrupt."""
     path = store_path(data_dir)
     if not has_store(data_dir):
         raise StoreError(f"{path} holds no registry store")
@@ -174,7 +179,9 @@ def read_identity(data_dir: Path) -> Identity:
 
 
 def identity_from_row(row: bytes, path: Path) -> Identity:
-    """The identity in the row of the store in `path`. Raises StoreError if a newer release wrote it."""
+    """Decode the identity row of the store in `path`. Raises StoreError if it has a newer format than this release
+    reads.
+    """
     fields = msgpack.unpackb(row)
     if fields["format"] > FORMAT:
         raise StoreError(

@@ -1,4 +1,4 @@
-"""The program that a peer's store belongs to. Messages of the Raft engine name its commands."""
+"""Describes the program (registry or gateway) that owns a store, so that shared messages can name its commands."""
 
 from __future__ import annotations
 
@@ -7,7 +7,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """`name` is the command, `whole` what its peers are together. The others are advice where commands differ."""
+    """The words in which the Raft messages of the registry and of a gateway differ.
+
+    `name` is the command, and `whole` is the noun for the cluster, such as "registry". `recover` and `scrub` are advice
+    on how to recover a cluster and how to check its data.
+    """
 
     name: str
     whole: str

@@ -1,4 +1,4 @@
-"""Read transactions on a peer's database, of all processes.
+"""Monitors the read transactions that any process has open on a peer's database.
 
 A read transaction pins all pages that are freed while it is open, so the file grows with every write. The processes
 that copy the state limit their time themselves; one that is stopped or hangs can't, so the peer ends it.
@@ -15,12 +15,15 @@ import lmdb
 
 logger = logging.getLogger(__name__)
 
-_OVERDUE_S = 10.0  # a process that still runs ends by itself before
+_OVERDUE_S = 10.0  # grace period, in which a reader that still runs ends by itself
 _Reader = tuple[str, str, str]  # process, thread, transaction
 
 
 class Readers:
-    """`check` runs about once a second. `oldest_s` is the age of the oldest read transaction, 0 without one."""
+    """Kills other processes that keep an LMDB read transaction open for too long.
+
+    Call `check` about once a second. `oldest_s` is the age of the oldest read transaction, or 0 if there is none.
+    """
 
     def __init__(self, env: lmdb.Environment, reader_max_s: float) -> None:
         self._env = env
@@ -47,7 +50,9 @@ class Readers:
         return [(row[0], row[1], row[2]) for row in rows if len(row) == 3 and row[2] != "-"]
 
     def _end(self, process: int, age_s: float) -> str | None:
-        """Kill a process that has this database open; returns why that is impossible."""
+        """Kill a process that has read this database for too long. Return an error message if that is impossible, or
+        else None.
+        """
         what = f"process {process} has read the database for {age_s:.0f} s, which makes its file grow with every write"
         if not self._is_ours(process):
             return f"{what}; end it"
@@ -59,7 +64,9 @@ class Readers:
         return None
 
     def _is_ours(self, process: int) -> bool:
-        """Whether this number is that of a process which has the database open. It may come from another container."""
+        """Return whether the process with this PID has the database open. A PID in LMDB's reader table may come from
+        another container.
+        """
         try:
             return any(
                 file.samefile(self._lock_file) for file in Path(f"/proc/{process}/fd").iterdir() if file.exists()

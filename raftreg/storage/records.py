@@ -1,6 +1,6 @@
 """How log entries and meta rows are stored: each with a checksum over its key and its value.
 
-A damaged row must stop the peer, not be served. The checksum covers the key too, so that a row which is read in place
+A corrupt row must stop the peer, not be served. The checksum covers the key too, so that a row which is read in place
 of another one is noticed. The rows of the replicated state have a digest instead.
 """
 
@@ -26,7 +26,9 @@ class LogEntry(NamedTuple):
 
 
 class Position(NamedTuple):
-    """What a voter is known to hold durably: see `raftreg.raft.positions`."""
+    """The term and log index that a voter is known to have on disk, with its store's ID; see
+    `raftreg.raft.positions`.
+    """
 
     term: int
     log_index: int
@@ -34,12 +36,12 @@ class Position(NamedTuple):
 
 
 def seal(key: bytes, value: bytes) -> bytes:
-    """A meta row as it is stored: checksum and value."""
+    """Return the stored form of a meta row: a checksum of key and value, followed by the value."""
     return _CHECKSUM.pack(zlib.crc32(value, zlib.crc32(key))) + value
 
 
 def unseal(key: bytes, stored: bytes) -> bytes:
-    """The value of a stored meta row. Raises DamagedRecord."""
+    """Verify the checksum of a stored meta row, and return its value. Raises DamagedRecord."""
     value = stored[_CHECKSUM.size :]
     if seal(key, value) != stored:
         raise DamagedRecord(f"the row {key.decode()!r} does not match its checksum")
@@ -51,12 +53,12 @@ def log_key(index: int) -> bytes:
 
 
 def log_record(index: int, term: int, command: bytes) -> bytes:
-    """A log entry as it is stored: term, checksum of index, term and command, command."""
+    """Return the stored form of a log entry: the term, a checksum (of index, term and command), and the command."""
     return _ENTRY.pack(term, _entry_checksum(index, term, command)) + command
 
 
 def log_entry(key: bytes, stored: bytes | memoryview) -> LogEntry:
-    """The entry (command, index, term) of a stored record. Raises DamagedRecord."""
+    """Decode a stored log entry and verify its checksum. Raises DamagedRecord."""
     if len(key) != _INDEX.size or len(stored) < _ENTRY.size:
         raise DamagedRecord(f"the log entry under key {bytes(key).hex()} is cut short")
     (index,), (term, checksum) = _INDEX.unpack(key), _ENTRY.unpack_from(stored)

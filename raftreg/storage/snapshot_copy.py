@@ -1,6 +1,6 @@
 """Copies the state of one commit to a file while the peer runs, in a process of its own.
 
-Millions of rows pass through Python; in a thread they would block the event loop that answers clients. The process
+Millions of rows pass through Python; in a thread they would block the event loop that serves clients. The process
 opens the peer's environment read-only, and its read transaction shows log and state of the same commit. It is never a
 fork of the peer, since LMDB and threads do not survive that.
 
@@ -29,9 +29,9 @@ _PACKAGE = Path(__file__).resolve().parents[1]
 
 
 class CopyProcess:
-    """One copy of the store in `data_dir` to `path`, under way from construction on.
+    """A child process that writes a snapshot of the store in `data_dir` to `path`. The constructor starts it.
 
-    `module` is the program that is run: it calls `main` of this module with what it knows of the state.
+    `module` is run with `python -m`, and must call this module's `main` with the functions of its state machine.
     """
 
     def __init__(self, data_dir: Path, path: Path, *, module: str, chunk_bytes: int, reader_max_s: float) -> None:
@@ -46,11 +46,13 @@ class CopyProcess:
 
     @property
     def damaged(self) -> bool:
-        """Whether it has ended because the state is damaged; its message says how."""
+        """Whether the process has exited because the state is corrupt. It prints the details to stderr."""
         return self._process.returncode == _EXIT_DAMAGED
 
     def succeeded(self) -> bool | None:
-        """Whether the copy is complete; None while it is under way."""
+        """Return whether the copy succeeded, or None while it runs. Kill the process if it is well past its
+        deadline.
+        """
         status = self._process.poll()
         if status is None:
             if time.monotonic() > self._killed_at:
@@ -59,18 +61,18 @@ class CopyProcess:
         return status == 0
 
     def wait(self) -> None:
-        """Wait until it has ended, which its deadline bounds."""
+        """Wait until the copying process has exited. It stops by itself at its deadline."""
         self._process.wait()
 
     def end(self) -> None:
-        """Stop it if it is under way, and wait until it has ended. Its file stays."""
+        """Kill the copying process if it still runs, and wait for its exit. Its file is not deleted."""
         if self._process.poll() is None:
             self._process.kill()
             self._process.wait()
 
 
 def main(applied_index: Callable[[View], int], checked_rows: CheckedRows) -> None:
-    """The program of a copying process; its arguments are those that `CopyProcess` gives."""
+    """Write a snapshot file, as the entry point of the process that `CopyProcess` starts."""
     _, directory, target, chunk_bytes, seconds = sys.argv
     gc.disable()  # rows are many and hold no cycles
     parent = os.getppid()

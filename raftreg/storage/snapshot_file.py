@@ -1,4 +1,4 @@
-"""A snapshot as a file, and its chunks one by one: header, rows in key order, trailer.
+"""The snapshot file format: a sequence of chunks with a header, the rows in key order, and a trailer.
 
     file     frame...                         frame   length (4 bytes, big-endian), msgpack of a chunk
     chunk    [snapshot ID, sequence, crc32 of the body, body]
@@ -38,7 +38,7 @@ Row = tuple[bytes, bytes]
 
 
 class Chunk(NamedTuple):
-    """`checksum` is the crc32 of the body."""
+    """One numbered piece of a snapshot. `checksum` is the CRC-32 of the body."""
 
     snapshot_id: bytes
     sequence: int
@@ -56,16 +56,17 @@ _CHECKSUM_BYTES = 16
 _UNSYNCED_BYTES_MAX = 32 * MIB
 _ROWS_AT_ONCE = 64
 _COMPRESSION_LEVEL = 1
-# Of a frame, and of its decompressed content: far above what any configuration can write.
+# The size limit of a frame and of its decompressed content: far above what any configuration can write.
 _BYTES_MAX = 2 * config.Limits.frame_bytes_max
 
 CheckedRows = Callable[[View, Iterator[list[Row]]], Iterator[list[Row]]]
-"""Yields all rows of a view again, list by list in key order, and raises DamagedRecord when they were changed after
-they were written."""
+"""A function that passes on all rows of a view, in batches in key order, and raises DamagedRecord if they are
+corrupt.
+"""
 
 
 def unchecked_rows(_view: View, rows: Iterator[list[Row]]) -> Iterator[list[Row]]:
-    """For a state without a digest."""
+    """Return the rows without verifying them. This is the `CheckedRows` of a state that has no digest."""
     return rows
 
 
@@ -124,13 +125,15 @@ def write_snapshot(
 
 
 def _pieces(rows: Iterator[Row]) -> Iterator[list[Row]]:
-    """Lists of rows: with millions of rows, work on each single one would dominate the time of the copy."""
+    """Yield the rows in batches. With millions of rows, handling each separately would dominate the time of the
+    copy.
+    """
     while piece := list(islice(rows, _ROWS_AT_ONCE)):
         yield piece
 
 
 def _contents(pieces: Iterator[list[Row]], chunk_bytes: int) -> Iterator[tuple[int, bytes]]:
-    """The number of rows in each chunk, and their encoding, which has `chunk_bytes` or a little more."""
+    """Yield the row count and the encoded rows for each chunk. A chunk ends as soon as it reaches `chunk_bytes`."""
     packed: list[bytes] = []
     count = size = 0
     for piece in pieces:
@@ -160,11 +163,11 @@ class ChunkWriter:
         self._compressor = zstandard.ZstdCompressor(level=_COMPRESSION_LEVEL)
 
     def write_compressed(self, kind: str, content: bytes) -> bytes:
-        """Write a chunk; returns its body."""
+        """Compress `content`, write it as the next chunk, and return the chunk's body."""
         return self.write(kind, self._compressor.compress(content))
 
     def write(self, *parts: Any) -> bytes:
-        """Write a chunk; returns its body."""
+        """Write `parts` as the next chunk, and return the chunk's encoded body."""
         body: bytes = msgpack.packb(parts)
         frame = msgpack.packb((self._id, self._sequence, zlib.crc32(body), body))
         self._file.write(_LENGTH.pack(len(frame)))
@@ -182,7 +185,9 @@ class ChunkWriter:
 
 
 def read_chunk(file: BinaryIO) -> Chunk | None:
-    """The next chunk of a file, not verified; None at the end. Raises Malformed when it is incomplete."""
+    """Read the next chunk without verifying its checksum, or return None at the end of the file. Raises Malformed if
+    the frame is incomplete or invalid.
+    """
     prefix = file.read(_LENGTH.size)
     if not prefix:
         return None
@@ -200,7 +205,7 @@ def read_chunk(file: BinaryIO) -> Chunk | None:
 
 
 def frame_end(file: BinaryIO, written: int) -> int | None:
-    """The offset at which the next frame ends, in a file with `written` bytes; None: the frame is not complete yet.
+    """Return the offset at which the next frame ends, or None if it is not complete within the first `written` bytes.
 
     The position in the file does not change.
     """
@@ -214,7 +219,7 @@ def frame_end(file: BinaryIO, written: int) -> int | None:
 
 
 def is_first(chunk: Chunk) -> bool:
-    """Whether this is the first chunk of a snapshot."""
+    """Return whether this is the first chunk of a snapshot."""
     return chunk.sequence == 0
 
 
@@ -225,7 +230,7 @@ class Content:
     """
 
     def __init__(self, first: Chunk) -> None:
-        """Raises Malformed."""
+        """Start decoding a snapshot from its header chunk. Raises Malformed."""
         kind, *parts = _open(first)
         if kind != _HEADER or not is_first(first):
             raise Malformed("a snapshot begins with its header")
@@ -246,14 +251,18 @@ class Content:
         return self.entries[0].log_index
 
     def open(self, chunk: Chunk) -> tuple[Any, ...]:
-        """Kind and parts of the next chunk. Raises Malformed."""
+        """Verify the next chunk's sequence number and checksum, and return its decoded body as (kind, *parts). Raises
+        Malformed.
+        """
         if (chunk.snapshot_id, chunk.sequence) != (self.snapshot_id, self.next_sequence):
             raise Malformed(f"chunk {chunk.sequence} arrived where {self.next_sequence} was due")
         self.next_sequence += 1
         return _open(chunk)
 
     def take(self, chunk: Chunk) -> list[Row] | None:
-        """The rows of the next chunk. None: it was the trailer, and all rows are intact. Raises Malformed."""
+        """Verify the next chunk and return its rows. For the trailer, verify the whole snapshot and return None. Raises
+        Malformed.
+        """
         kind, *parts = self.open(chunk)
         if kind == _ROWS and len(parts) == 1:
             self._checksum.update(chunk.body)
@@ -264,7 +273,7 @@ class Content:
         return None
 
     def lists(self, compressed: Any) -> list[tuple[Any, ...]]:
-        """Decompress the lists in a chunk. Raises Malformed."""
+        """Decompress a chunk's content, and return the msgpack lists in it. Raises Malformed."""
         try:
             if zstandard.frame_content_size(compressed) > _BYTES_MAX:
                 raise Malformed("a chunk is larger than any that a peer writes")
@@ -294,7 +303,7 @@ def _kinds(parts: Iterable[Any]) -> list[type]:
 
 
 def check(chunk: Chunk) -> None:
-    """Raises Malformed when the checksum of a chunk does not match."""
+    """Verify a chunk's checksum, and raise Malformed if it does not match."""
     if zlib.crc32(chunk.body) != chunk.checksum:
         raise Malformed("checksum of a chunk does not match")
 

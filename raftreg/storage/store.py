@@ -55,7 +55,7 @@ _REMOVED = b"removed"
 
 
 class StateReader:
-    """Log and state of one commit. It pins pages of the file until it is closed."""
+    """A read-only view of the log and state at one LMDB commit. It pins pages of the file until it is closed."""
 
     def __init__(self, txn: lmdb.Transaction, log: Any, state: Any, closed: Callable[[], None]) -> None:
         self._txn = txn
@@ -67,14 +67,18 @@ class StateReader:
         return View(self._txn, self._state)
 
     def log_entry(self, index: int) -> LogEntry:
-        """Raises StoreError when it is missing, DamagedRecord when its checksum does not match."""
+        """Return the log entry at `index`. Raises StoreError if it is missing, and DamagedRecord if its checksum does
+        not match.
+        """
         stored = self._txn.get(log_key(index), db=self._log)
         if stored is None:
             raise StoreError(f"log entry {index} is not on disk although the state has applied it")
         return log_entry(log_key(index), stored)
 
     def rows(self) -> Iterator[tuple[bytes, bytes]]:
-        """Every row of the state in key order. LMDB's own iterator: there are millions of rows."""
+        """Return an iterator over all rows of the state in key order. It is LMDB's own, for speed with millions of
+        rows.
+        """
         return cast("Iterator[tuple[bytes, bytes]]", self._txn.cursor(db=self._state).iternext())
 
     def close(self) -> None:
@@ -84,7 +88,9 @@ class StateReader:
 
 @contextmanager
 def committed_state(data_dir: Path) -> Iterator[StateReader]:
-    """The latest commit of a peer, for another process. It pins pages of the file until the block ends."""
+    """Yield a reader of a store's latest commit, for use outside the peer's process. It pins pages of the file until
+    the block ends.
+    """
     path = store_path(data_dir)
     with mapped_file.read_only(path, NAMED_DATABASES_MAX) as env, env.begin() as txn:
         meta, log = (env.open_db(name, txn=txn, create=False) for name in (b"meta", b"log"))
@@ -95,11 +101,11 @@ def committed_state(data_dir: Path) -> Iterator[StateReader]:
 
 
 class Store:
-    """The open environment of one peer and its only writer. It knows rows, not Raft.
+    """A peer's open LMDB environment, and its only writer. It stores rows and has no Raft logic.
 
     `sync=False` is for simulations: nothing is flushed to the disk. With `read_only`, the store may be that of a
-    running peer; it then shows one commit, whose pages are pinned until `close`. A store that is marked as damaged can
-    only be opened so.
+    running peer; it then shows one commit, whose pages are pinned until `close`. A store that is marked as corrupt can
+    only be opened read-only.
     """
 
     def __init__(
@@ -169,7 +175,9 @@ class Store:
                 raise self.damaged(f"this peer stopped for good because {reason}")
 
     def upgrade(self) -> None:
-        """For a subclass that knows the rows: called when the store is opened for writing, even if it is marked."""
+        """Let a subclass migrate the stored rows. This hook is called when the store is opened for writing, even if it
+        is marked as corrupt.
+        """
 
     def _open_db(self, name: bytes) -> Any:
         # With the open transaction: without one, py-lmdb would wait for the writer lock that we hold.
@@ -192,8 +200,8 @@ class Store:
             )
         if cluster_id is not None and cluster_id != identity.cluster_id:
             raise StoreError(f"{self.path} belongs to cluster {identity.cluster_id}, not to {cluster_id}.")
-        # Once the voters have changed by the log, the configuration only says where to find some of them. A peer whose
-        # disk was lost hears of such changes from the others.
+        # Once the log has changed the voters, the configuration only gives addresses for some of them. A peer whose
+        # disk was lost learns of such changes from the others.
         changed = identity.joined or self._members_changed(identity) or self.recovering()
         if peers is not None and not changed and tuple(sorted(peers)) != identity.peers:
             raise StoreError(
@@ -204,7 +212,7 @@ class Store:
         return identity
 
     def _members_changed(self, identity: Identity) -> bool:
-        """Whether the voters have changed by the log since the present epoch and generation began."""
+        """Return whether a log entry has changed the membership in the current epoch and membership generation."""
         if (packed := self.members()) is None:
             return False
         epoch, generation, *_ = msgpack.unpackb(packed)
@@ -237,13 +245,13 @@ class Store:
                 raise self.damaged(sentence)
 
     def damaged(self, what: str) -> StoreError:
-        """The error for data on this disk that were changed after they were written."""
+        """Return the error that reports this store as corrupt. `what` describes the corruption."""
         return damaged(self.identity.peer, self.path, what, self.program)
 
     # -- the transaction ------------------------------------------------------------------------------------------
 
     def view(self) -> View:
-        """The current state with everything applied, durable or not."""
+        """Return a view of the current state, including applied changes that are not durable yet."""
         return View(self.txn, self._state, self._row_watch, self.env)
 
     def commit(self) -> None:
@@ -253,7 +261,7 @@ class Store:
         self._commit_wanted = False
 
     def want_commit(self) -> None:
-        """Something was written that should be durable soon."""
+        """Request a commit soon, by setting `commit_wanted`, which the Raft node checks in every tick."""
         self._commit_wanted = True
 
     @property
@@ -261,7 +269,7 @@ class Store:
         return self._commit_wanted
 
     def watch_rows(self, watch: RowWatch | None) -> None:
-        """Give every later view this watch, until a snapshot replaces the state; None ends it."""
+        """Attach a scrub's running digest to all later views, until a snapshot replaces the state. None detaches it."""
         self._row_watch = watch
 
     def close(self) -> None:
@@ -279,7 +287,7 @@ class Store:
         self.txn.put(key, seal(key, self._pack(value)), db=self._meta)
 
     def hard_state(self) -> tuple[int, str | None]:
-        """(current term, name voted for in it)."""
+        """Return the current term, and the name of the peer voted for in it or None."""
         term, vote = self._get_packed(_HARD_STATE, (0, None))
         return int(term), cast("str | None", vote)
 
@@ -303,13 +311,17 @@ class Store:
         self.want_commit()
 
     def put_identity(self, identity: Identity) -> None:
-        """Write another voter set or epoch, for a stopped peer; effective with the commit."""
+        """Replace a stopped peer's identity, to change its voters or epoch. The change is durable with the next
+        commit.
+        """
         self._put_packed(IDENTITY, asdict(identity))
         self.identity = identity
 
     def voters_met(self) -> tuple[int, int, int] | None:
-        """(term, log term, log index) below which this voter does not vote, once it has met a majority of the voter
-        set before; None until then. It is of the present epoch and generation, or none."""
+        """Return the (term, log term, log index) that limits this voter's votes after an offline change of voters.
+
+        Return None if none is stored for the current epoch and generation; see `raftreg.raft.voter_set`.
+        """
         row = self._get_packed(_VOTERS_MET, None)
         if row is None or tuple(row[0]) != (self.identity.epoch, self.identity.membership_generation):
             return None
@@ -321,7 +333,7 @@ class Store:
         self.want_commit()
 
     def members(self) -> bytes | None:
-        """The last committed set of `raftreg.raft.membership`; None: none has changed by the log."""
+        """Return the last committed membership in encoded form, or None if no log entry has changed it."""
         return cast("bytes | None", self._get_packed(_MEMBERS, None))
 
     def put_members(self, encoded: bytes) -> None:
@@ -329,14 +341,14 @@ class Store:
         self.want_commit()
 
     def removed(self) -> dict[str, int]:
-        """Voters of earlier epochs, and the last incarnation of each."""
+        """Return the removed voters of earlier epochs, with the last incarnation of each."""
         return cast("dict[str, int]", self._get_packed(_REMOVED, {}))
 
     def put_removed(self, removed: Mapping[str, int]) -> None:
         self._put_packed(_REMOVED, removed)
 
     def recovered(self) -> tuple[int, int] | None:
-        """(term, index) with which this voter last left recovery."""
+        """Return the (term, index) at which this voter last finished recovery, or None."""
         row = self._get_packed(_RECOVERED, None)
         return None if row is None else (int(row[0]), int(row[1]))
 
@@ -344,18 +356,18 @@ class Store:
         self._put_packed(_RECOVERED, (term, index))
 
     def positions(self) -> dict[str, Position]:
-        """What each other voter is known to hold durably, by name."""
+        """Return the log position that each other voter is known to have on disk."""
         return {name: Position(*position) for name, position in self._get_packed(_POSITIONS, {}).items()}
 
     def put_positions(self, positions: dict[str, Position]) -> None:
         self._put_packed(_POSITIONS, positions)
 
     def damage(self) -> str | None:
-        """Why this store must not be served any more; None when no damage is known."""
+        """Return why this store is marked as corrupt, or None if it isn't."""
         return cast("str | None", self._get_packed(_DAMAGE, None))
 
     def put_damage(self, reason: str) -> None:
-        """Durable with the next commit: from then on opening this store is refused."""
+        """Mark the store as corrupt. After the next commit, opening it for writing is refused."""
         self._put_packed(_DAMAGE, reason)
         self.want_commit()
 
@@ -365,7 +377,7 @@ class Store:
     # -- log ------------------------------------------------------------------------------------------------------
 
     def load_log(self) -> list[LogEntry]:
-        """All entries in order. Raises StoreError when the log is damaged."""
+        """Return all log entries in order. Raises StoreError if the log is corrupt."""
         entries: list[LogEntry] = []
         previous = -1
         term = 0
@@ -383,7 +395,7 @@ class Store:
         return entries
 
     def last_log_entry(self) -> LogEntry | None:
-        """The newest entry on disk; None before the first start."""
+        """Return the newest log entry, or None if the log is empty, as before the peer's first start."""
         with self.txn.cursor(db=self._log) as cursor:
             if not cursor.last():
                 return None
@@ -391,7 +403,7 @@ class Store:
             return log_entry(bytes(key), value)
 
     def log_after(self, index: int) -> Iterator[LogEntry]:
-        """The entries after `index`, in order."""
+        """Yield the log entries after `index`, in order."""
         with self.txn.cursor(db=self._log) as cursor:
             found = cursor.set_range(log_key(index + 1))
             while found:
@@ -400,7 +412,7 @@ class Store:
                 found = cursor.next()
 
     def log_back_from(self, index: int) -> Iterator[LogEntry]:
-        """The entry at `index` and those before it, the newest first."""
+        """Yield the log entries from `index` backwards."""
         while index > 0 and (value := self.txn.get(log_key(index), db=self._log)) is not None:
             yield log_entry(log_key(index), value)
             index -= 1
@@ -417,7 +429,9 @@ class Store:
     # -- snapshots: generations of the state ----------------------------------------------------------------------
 
     def begin_install(self) -> None:
-        """Open a new generation for a snapshot. Rows of an incomplete one are deleted by `reclaim`."""
+        """Create a new state database (generation) to receive a snapshot. `reclaim` deletes it if it stays
+        incomplete.
+        """
         self.abandon_install()
         number = max([self.generation, *self._garbage_generations]) + 1
         # Listed as garbage until it is complete, so that it is deleted after a crash.
@@ -425,7 +439,7 @@ class Store:
         self._installing = (number, self._open_db(b"state@%d" % number))
 
     def install_rows(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
-        """Append rows to the new generation. The caller decides when to commit them.
+        """Append rows to the snapshot that is being installed. The caller decides when to commit them.
 
         Raises ValueError when they are not in key order, or a key is empty or too long.
         """
@@ -443,11 +457,13 @@ class Store:
         return View(self.txn, self._installing[1])
 
     def abandon_install(self) -> None:
-        """Abandon an incomplete generation; `reclaim` deletes it."""
+        """Abandon the snapshot that is being installed. `reclaim` deletes its rows later."""
         self._installing = None
 
     def flip_generation(self) -> None:
-        """Make the installed generation the current one. Durable with the next commit, together with the log base."""
+        """Make the installed snapshot the current state. This is durable with the next commit, together with the log's
+        new start.
+        """
         assert self._installing is not None
         number, database = self._installing
         self._installing = None
@@ -461,7 +477,9 @@ class Store:
 
     @property
     def abandoned_generations(self) -> int:
-        """How many generations wait for deletion, including the one that is being installed."""
+        """The number of state databases (generations) listed for deletion. A snapshot that is still being installed
+        counts too.
+        """
         return len(self._garbage_generations)
 
     def _put_garbage(self, generations: list[int]) -> None:
@@ -473,10 +491,11 @@ class Store:
             raise StoreError(f"{self.path}: the current generation {self.generation} is marked for deletion")
 
     def reclaim(self, rows_max: int, whole_rows_max: int = 0) -> int:
-        """Delete up to `rows_max` rows of an abandoned generation, or all of it when at most `whole_rows_max` are left.
+        """Delete up to `rows_max` rows of an obsolete state database, or all of it if at most `whole_rows_max` are
+        left.
 
-        Returns how many rows were deleted; 0: there is no abandoned generation. Dropping a whole generation takes a
-        hundredth of the time, but cannot be interrupted.
+        Return the number of rows deleted, at least 1, or 0 if there is nothing to delete now. Dropping a whole database
+        takes a hundredth of the time, but cannot be interrupted.
         """
         if not self._garbage_generations:
             return 0
@@ -505,10 +524,12 @@ class Store:
                 deleted += 1
         return deleted
 
-    # -- figures --------------------------------------------------------------------------------------------------
+    # -- sizes ----------------------------------------------------------------------------------------------------
 
     def used_bytes(self) -> int:
-        """Bytes of all pages of log and states, abandoned ones included; `db_soft_limit_bytes` bounds it."""
+        """Return the bytes in the pages of the log and of all state databases, including obsolete ones.
+        `db_soft_limit_bytes` applies to this value.
+        """
         pages = 0
         leftovers = [self._open_db(b"state@%d" % generation) for generation in self._garbage_generations]
         for database in (self._log, self._state, *leftovers):
@@ -517,7 +538,7 @@ class Store:
         return int(pages) * self._page_size
 
     def state_rows(self) -> int:
-        """How many rows the current generation of the state has."""
+        """Return the number of rows in the current state."""
         return int(self.txn.stat(self._state)["entries"])
 
     def file_bytes(self) -> int:
@@ -527,7 +548,9 @@ class Store:
         return shutil.disk_usage(self.path).free
 
     def begin_read(self) -> StateReader:
-        """A read transaction of the last commit, usable in any thread. Call it right after `commit`, close it soon."""
+        """Return a reader of the last commit, usable in any thread. Call it right after `commit`, and close the reader
+        soon.
+        """
         if self._read_only:
             return StateReader(self.txn, self._log, self._state, lambda: None)
         generation = self.generation

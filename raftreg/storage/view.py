@@ -1,4 +1,4 @@
-"""One generation of the replicated state as rows of an LMDB database. This module does not know what the rows mean."""
+"""Key-value access to the replicated state in an LMDB database. This module does not interpret the rows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import lmdb
 
 
 class DamagedRecord(Exception):
-    """A stored record was changed after it was written; the message names it."""
+    """A stored record is corrupt; the message names it."""
 
 
 class UnknownLevel(Exception):
@@ -20,9 +20,9 @@ class UnknownLevel(Exception):
 
 
 class RowWatch:
-    """Sum of the hashes of all canonical rows before `position`; apply keeps it true while rows change.
+    """A scrub's running digest: the sum of the hashes of all canonical rows before the key `position`.
 
-    A scrub that recomputes the digest in many small steps needs no read transaction across them.
+    Apply updates it when those rows change, so a scrub in many small steps needs no read transaction across them.
     """
 
     __slots__ = ("position", "total")
@@ -33,9 +33,9 @@ class RowWatch:
 
 
 class View:
-    """One generation of the state inside one LMDB transaction; cheap to make, never kept across an await.
+    """Key-value access to the state within one LMDB transaction. It is cheap to create; never keep it across an await.
 
-    `watch` is kept true by apply, where there is one. `env` is needed for `nested` only.
+    Apply keeps `watch` up to date, if there is one. `env` is needed only for `nested`.
     """
 
     __slots__ = ("db", "env", "txn", "watch")
@@ -54,7 +54,8 @@ class View:
 
     @contextmanager
     def nested(self) -> Iterator[View]:
-        """A view whose writes belong to this one from the end of the block on; an exception undoes them.
+        """Yield a view in a nested transaction. Its writes join this view when the block ends; an exception undoes
+        them.
 
         It takes about 10 µs. Don't use this view within the block. Needs a write transaction.
         """
@@ -73,7 +74,7 @@ class View:
         return value  # type: ignore[no-any-return]
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Needs a write transaction."""
+        """Insert or overwrite a row. Needs a write transaction."""
         self.txn.put(key, value, True, True, False, self.db)
 
     def put_keys(self, keys: Iterable[bytes]) -> None:
@@ -82,7 +83,7 @@ class View:
             cursor.putmulti(zip(keys, repeat(b"")))
 
     def delete(self, key: bytes) -> bool:
-        """Whether the row was there. Needs a write transaction."""
+        """Delete a row, and return whether it existed. Needs a write transaction."""
         deleted: bool = self.txn.delete(key, b"", self.db)
         return deleted
 
@@ -95,19 +96,19 @@ class View:
                 rows_max -= 1
 
     def first_key(self, start: bytes) -> bytes:
-        """The lowest key from `start` on; empty if there is none."""
+        """Return the lowest key that is at least `start`, or empty bytes if there is none."""
         with self.txn.cursor(self.db) as cursor:
             return bytes(cursor.key()) if cursor.set_range(start) else b""
 
     def count(self, start: bytes, end: bytes) -> int:
-        """The number of rows with start <= key < end. Their values are not read."""
+        """Return the number of rows with start <= key < end, without reading their values."""
         cursor: Any
         with self.txn.cursor(self.db) as cursor:
             keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
             return sum(1 for _ in takewhile(lambda key: key < end, keys))
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Rows with start <= key < end, in key order or backwards. Don't write while a scan is open."""
+        """Yield the rows with start <= key < end, in key order or backwards. Don't write while a scan is open."""
         cursor: Any
         with self.txn.cursor(self.db) as cursor:
             found = cursor.set_range(end if reverse else start)

@@ -1,7 +1,7 @@
-"""The archive files of one peer. They are in the directory of its store, and so go wherever that is moved.
+"""A peer's archive files on disk. They are inside its store's directory, so they move with the store.
 
-A file's name is its serial and its digest. One that was found damaged gets a suffix, and stays until it is replaced:
-most of it can still be read. All methods wait for the disk.
+A file's name is its serial number and its digest. A corrupt file gets the suffix `.damaged` and stays until it is
+replaced, since most of it can still be read. All methods block on disk I/O.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ _NAME = re.compile(r"([0-9]{8,16})-([0-9a-f]{32})(\.new|\.damaged)?")
 
 
 def matches(name: str, data: bytes) -> bool:
-    """Whether this is the name of an archive file with this content."""
+    """Return whether `name` is a valid archive file name whose digest matches `data`."""
     return is_name(name) and name.endswith(digest_of(data).hex())
 
 
 def is_name(name: str) -> bool:
-    """Whether a complete archive file can have this name."""
+    """Return whether `name` has the form of a complete archive file's name."""
     found = _NAME.fullmatch(name)
     return found is not None and not found[3]
 
 
 class Files:
-    """A directory of archive files. It is made with its first file. Methods raise OSError."""
+    """A directory of archive files, created when the first file is written. Methods raise OSError."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -41,7 +41,7 @@ class Files:
         return [found for path in paths if (found := _NAME.fullmatch(path.name))]
 
     def paths(self) -> list[Path]:
-        """Return all archive files, also unfinished and damaged ones."""
+        """Return the paths of all archive files, including unfinished and corrupt ones."""
         return [self.path / found[0] for found in self._entries()]
 
     def names(self) -> list[str]:
@@ -77,7 +77,7 @@ class Files:
 
 
 class Directory(Files):
-    """The files beside a peer's database."""
+    """The archive files in a peer's own data directory."""
 
     def __init__(self, data_dir: Path) -> None:
         super().__init__(store_path(data_dir) / "archive")
@@ -88,29 +88,34 @@ class Directory(Files):
             return file.read(size)
 
     def record(self, name: str, number: int) -> bytes | None:
-        """Return the packed record of an image, if need be from the sound part of a damaged file."""
+        """Return an image's packed record from an archive file, or None if it has none. If the file is marked as
+        corrupt, try its intact parts.
+        """
         try:
             return record_in(self.path / name, number)
         except FileNotFoundError:
             return record_in(self.path / f"{name}.damaged", number)
 
     def set_aside(self, name: str) -> None:
-        """Mark a file as damaged."""
+        """Mark an archive file as corrupt by renaming it."""
         (self.path / name).replace(self.path / f"{name}.damaged")
 
     def reinstate(self, name: str) -> bool:
-        """Take the mark off a file if it is sound: the disk may have failed only once."""
+        """Verify a file that is marked as corrupt, and restore its name if it is intact, since the disk may have failed
+        only once. Return whether it is intact.
+        """
         marked = self.path / f"{name}.damaged"
         if is_sound := matches(name, marked.read_bytes()):
             marked.replace(self.path / name)
         return is_sound
 
     def sweep(self, listed: Sequence[File], added: int) -> set[int]:
-        """Delete the files that have expired, or are of another epoch; return the serials of the complete ones.
+        """Delete the archive files that have expired or belong to another epoch, and return the serials of the `listed`
+        files that are present.
 
-        Those with a serial above `added` stay: the state does not know them yet.
+        Files with a serial above `added` are kept, because the state does not list them yet.
         """
-        self.path.mkdir(mode=0o700, exist_ok=True)  # for an operator who has files to put back
+        self.path.mkdir(mode=0o700, exist_ok=True)  # so that an operator can restore files into it
         entries = self._entries()
         wanted = {file.serial: file.name for file in listed}
         held = {found[0] for found in entries}.intersection(wanted.values())

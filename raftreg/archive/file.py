@@ -23,7 +23,7 @@ from raftreg.state.archiving import Due
 from raftreg.state.tables import pack, unpack
 
 BYTES_MAX = 16 << 20
-"""A file ends soon after this size, since it is in memory while it is written, fetched or verified."""
+"""The approximate size limit of an archive file, which is held in memory while it is written, fetched or verified."""
 IMAGES_MAX = 1 << 17
 _MAGIC = b"raftreg-archive\x01"
 _BLOCK_BYTES = 128 << 10  # before compression; larger blocks are hardly smaller after it
@@ -31,7 +31,7 @@ _COMPRESSION = 7
 
 
 class Damaged(OSError):
-    """The file is not as it was written."""
+    """An archive file is corrupt."""
 
 
 def digest_of(data: bytes) -> bytes:
@@ -39,7 +39,7 @@ def digest_of(data: bytes) -> bytes:
 
 
 class Writer:
-    """Makes a file in memory, from images in the order of their numbers."""
+    """Builds an archive file in memory. Add the images in the order of their numbers."""
 
     def __init__(self) -> None:
         self._compress = zstandard.ZstdCompressor(_COMPRESSION, write_checksum=True).compress
@@ -88,7 +88,7 @@ def record_in(path: Path, number: int) -> bytes | None:
 
 
 def _decoded(frame: bytes) -> Any:
-    stream = zstandard.ZstdDecompressor().decompressobj()  # it does not allocate what a damaged header announces
+    stream = zstandard.ZstdDecompressor().decompressobj()  # streaming does not allocate the size in a corrupt header
     try:
         packed = stream.decompress(frame)
     except zstandard.ZstdError as error:

@@ -1,1 +1,1 @@
-"""Backups: the file format, making one beside a running peer, the schedule, which ones stay."""
+"""Backups of the registry: the file format, their creation while the peer runs, the schedule and retention."""

@@ -1,4 +1,4 @@
-"""Makes a backup of a peer, which may be running, and verifies one. `raftreg.backup.file` describes the format.
+"""Creates and verifies backups of a peer, which may be running. `raftreg.backup.file` describes the format.
 
 A backup is written under a temporary name, and gets its own when all of it is on disk, so a file with the final name is
 complete.
@@ -55,11 +55,12 @@ def create(
     progress: Progress = no_progress,
     on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
-    """Copy the state of a peer, which may be running, into `file`. This pins pages of the database for at most
-    `snapshot_reader_max_s`. `progress` gets numbers of rows, then of archive files. `on_complete` is called when the
-    file is complete, and again by the repetition of a command that was killed meanwhile.
+    """Write a backup of a peer, which may be running, to `file`, and return its label.
 
-    Raises BackupError, StoreError, OSError (including TimeoutError); then no file is left.
+    This pins pages of the database for at most `snapshot_reader_max_s`. `progress` counts rows, then archive files.
+    `on_complete` is called when the file is complete, and again if the command is killed at that point and repeated.
+
+    Raises BackupError, StoreError, OSError (including TimeoutError); no partial file is left.
     """
     until_committed(settings.data_dir, settings.name, settings.limits)
     return create_at(
@@ -74,10 +75,10 @@ def create(
 
 
 def until_committed(data_dir: Path, name: str, limits: Limits) -> None:
-    """Wait until the disk of a running peer says that its newest log entry of now was committed.
+    """Wait until a running peer has recorded on disk that its currently newest log entry is committed.
 
-    After a restore, images of entries that may not have been committed get other numbers. This gives up after some
-    seconds without a majority. Don't call it in the peer's own process (`in_use`).
+    A restore renumbers the images of entries that are not known to be committed. Without a majority, this gives up
+    after a few seconds. Don't call it in the peer's own process (see `in_use`).
     """
     if not in_use(data_dir):
         return
@@ -104,15 +105,17 @@ def create_at(
     folder: Folder | None = None,
     on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
-    """The same without a configuration. With a `folder`, the archive files go there, and stay after a failure.
+    """Write a backup of the peer in `data_dir` to `file`, and return its label. Unlike `create`, this needs no
+    configuration and does not wait for commits.
 
-    Raises InterruptedError when `go_on()` is false.
+    With a `folder`, the archive files are stored there, and remain after a failure. Raises InterruptedError when
+    `go_on()` is false.
     """
     partial = partial_of(file)
     if file.exists():
         if partial.exists() and partial.samefile(file):
             on_complete(label := read_label(file))
-            partial.unlink()  # what was left to do when this command was interrupted
+            partial.unlink()  # the last step of an earlier, interrupted run
             return label
         raise BackupError(f"{file} exists already; a backup is never overwritten. Choose another name")
     if not file.parent.is_dir():
@@ -156,13 +159,14 @@ def create_at(
 
 
 def partial_of(file: Path) -> Path:
-    """The temporary name under which `file` is written."""
+    """Return the temporary path under which the backup `file` is written."""
     return file.with_name(f".{file.name}.partial")
 
 
 def _publish(partial: Path, file: Path) -> None:
-    """Give a complete backup its name. Its temporary name is deleted later, so that a repeated command finds its own
-    file."""
+    """Give a complete backup its final name, by a hard link if possible. The temporary name is deleted later, so that a
+    repeated command recognizes its own file.
+    """
     try:
         file.hardlink_to(partial)
     except FileExistsError:
@@ -173,11 +177,11 @@ def _publish(partial: Path, file: Path) -> None:
 
 
 class NothingYet(BackupError):
-    """The peer has not applied any entry yet."""
+    """There is nothing to back up, because the peer has not applied any entry yet."""
 
 
 class _Room:
-    """The free space of a disk, of which `reserve` bytes must stay free: a peer may use the same disk."""
+    """Checks that a backup leaves `reserve` bytes free on its disk, which a peer may share."""
 
     def __init__(self, directory: Path, reserve: int) -> None:
         self._directory = directory
@@ -185,7 +189,7 @@ class _Room:
         self._checked_at = 0
 
     def expect(self, size: int) -> None:
-        """Raises NoRoom unless `size` bytes fit."""
+        """Check that `size` more bytes fit on the disk without using the reserve, and raise NoRoom otherwise."""
         free = shutil.disk_usage(self._directory).free
         if free < size + self._reserve:
             raise NoRoom(
@@ -194,7 +198,7 @@ class _Room:
             )
 
     def follow(self, written: int) -> None:
-        """Check the space again after `written` bytes. Raises NoRoom."""
+        """Check the free space each time the total `written` has grown by `_ROOM_CHECK_BYTES`. Raises NoRoom."""
         if written - self._checked_at >= _ROOM_CHECK_BYTES:
             self._checked_at = written
             self.expect(_ROOM_CHECK_BYTES)
@@ -280,7 +284,7 @@ def _watched(names: list[str], watch: _Watch, progress: Progress) -> Iterator[st
 
 
 def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Directory, room: _Room) -> list[str]:
-    """Copy the sound files; return their names."""
+    """Copy archive files into the backup, skipping missing and corrupt ones. Return the names of the copied files."""
     copied = []
     for name in names:
         try:
@@ -294,9 +298,10 @@ def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Direct
 
 
 def verify(path: Path, progress: Progress = no_progress) -> tuple[Label, int]:
-    """Read and verify a whole backup; returns its label and its number of rows. `progress` gets numbers of bytes.
+    """Read and verify a whole backup, and return its label and its number of rows. `progress` counts bytes.
 
-    Archive files beside it are read by `raftreg.backup.folder.files_beside`. Raises BackupError, OSError.
+    Archive files that are stored outside it are verified by `raftreg.backup.folder.files_beside`. Raises BackupError,
+    OSError.
     """
     with Backup(path, progress) as backup:
         rows = sum(len(chunk) for chunk in backup.rows())

@@ -48,11 +48,11 @@ T = TypeVar("T")
 _Count = Annotated[int, msgspec.Meta(ge=0, le=2**53 - 1)]
 
 Progress = Callable[[int, int], None]
-"""Called now and then with the amount that is done, and the total."""
+"""A progress callback, which is called periodically with the amount done and the total."""
 
 
 def no_progress(_done: int, _total: int) -> None:
-    """Reports nothing."""
+    """Ignore a progress report. This is the default `Progress` callback."""
 
 
 class BackupError(StoreError):
@@ -65,10 +65,11 @@ class Unreadable(BackupError):
 
 @dataclass(frozen=True)
 class Label:
-    """Where a backup comes from. Its state has applied `log_index`; its log goes on to `log_last`.
+    """A backup's metadata: its origin, time and content. Its state has applied `log_index`, and its log ends at
+    `log_last`.
 
-    Its archive files take the `archive_bytes` before the label. `archive_missing` counts those that the peer lacked,
-    and `archive_beside` those of which it has only the names.
+    `archive_bytes` is the size of the archive section before the label. `archive_missing` counts the archive files that
+    the peer lacked, and `archive_beside` those that are stored in a folder beside the backup.
     """
 
     version: _Count
@@ -96,7 +97,9 @@ class Label:
 
 
 class BackupWriter(ChunkWriter):
-    """Writes into an empty file: first `write_snapshot`, then `write_log`, `write_archived` and `finish`."""
+    """Writes a backup into an empty file. Pass it to `write_snapshot`, then call `write_log`, `write_archived` and
+    `finish`.
+    """
 
     def __init__(self, file: BinaryIO, chunk_bytes: int) -> None:
         super().__init__(file, chunk_bytes)
@@ -134,13 +137,15 @@ class BackupWriter(ChunkWriter):
 
 
 def read_label(path: Path) -> Label:
-    """The label of a backup file, without reading the rest. Raises BackupError, OSError."""
+    """Read a backup's label (its metadata) without reading the rest of the file. Raises BackupError, OSError."""
     with path.open("rb") as file:
         return _read_label(path, file)[0]
 
 
 def names_beside(path: Path) -> list[str]:
-    """The archive files that a backup names and does not contain. Raises BackupError, OSError."""
+    """Return the names of the archive files that a backup refers to but does not contain. Raises BackupError,
+    OSError.
+    """
     with path.open("rb") as file:
         label, end = _read_label(path, file)
         file.seek(max(0, end - label.archive_bytes))
@@ -161,7 +166,7 @@ def _read_archived(path: Path, file: BinaryIO, label: Label) -> tuple[str, bytes
 
 
 def _read_label(path: Path, file: BinaryIO) -> tuple[Label, int]:
-    """The label and its offset."""
+    """Read and verify a backup's label, and return it with its offset in the file."""
     size = file.seek(0, os.SEEK_END)
     if size < len(_MAGIC) + _FOOTER.size:
         raise BackupError(f"{path} is not a backup, or is incomplete: it has only {size} bytes")
@@ -197,11 +202,14 @@ def _check_magic(path: Path, magic: bytes, where: str) -> None:
 
 
 class Backup:
-    """A backup that is open for reading. Read all of `rows`, then of `log`, then of `archived`, once each; they verify
-    their content. `progress` gets numbers of bytes."""
+    """A backup file that is open for reading.
+
+    Consume `rows`, `log` and `archived` completely, once each and in that order; they verify their content. `progress`
+    counts bytes.
+    """
 
     def __init__(self, path: Path, progress: Progress = no_progress) -> None:
-        """Raises BackupError, OSError."""
+        """Open a backup, and read its label and header. Raises BackupError, OSError."""
         self._path = path
         self._progress = progress
         self._file = path.open("rb")
@@ -237,7 +245,7 @@ class Backup:
         return BackupError(f"{self._path} is damaged before byte {self._file.tell()}: {why}; take another backup")
 
     def rows(self) -> Iterator[list[Row]]:
-        """The rows in key order, chunk by chunk."""
+        """Yield the state's rows in key order, chunk by chunk, and verify their digest at the end."""
         rows_digest = 0
         head: Head | None = None
         while (rows := self._checked(lambda: self._content.take(self._next_chunk()))) is not None:
@@ -254,7 +262,7 @@ class Backup:
             raise self._damaged("its label is not that of its state")
 
     def _head(self, row: bytes) -> Head:
-        """The head of the state. Raises BackupError for a state that this release does not read."""
+        """Decode the state's head row. Raises BackupError if it is corrupt or has an unsupported feature level."""
         try:
             return decode_head(row)
         except UnknownLevel as unknown:
@@ -263,7 +271,7 @@ class Backup:
             raise self._damaged(f"the head of its state: {damage}") from None
 
     def log(self) -> Iterator[LogEntry]:
-        """The log entries after the state, in order."""
+        """Yield the log entries that follow the backup's applied index, in order."""
         expected = self.label.log_index
         while self._file.tell() < self._end - self.label.archive_bytes:
             for entry in self._checked(self._next_entries):
@@ -276,7 +284,7 @@ class Backup:
         self._progress(self._file.tell(), self._end)
 
     def archived(self) -> Iterator[tuple[str, bytes]]:
-        """The archive files that it contains: name and content."""
+        """Yield the name and content of each archive file that the backup contains."""
         while self._file.tell() < self._end:
             name, data = _read_archived(self._path, self._file, self.label)
             self._progress(self._file.tell(), self._end)

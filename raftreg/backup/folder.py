@@ -1,4 +1,4 @@
-"""The folder `CLUSTER-PEER.archive` beside scheduled backups, with the archive files that they name.
+"""The folder `CLUSTER-PEER.archive` beside scheduled backups, which holds the archive files that they refer to.
 
 A peer changes only its own folder, so peers that share a directory need no lock. Their folders share files by hard
 links. A name has the digest of its content, so a reader takes a file from any folder.
@@ -15,7 +15,7 @@ from raftreg.archive.directory import Directory, Files
 from raftreg.backup.file import BackupError, Progress, Unreadable, names_beside, no_progress, read_label
 from raftreg.backup.retention import Kept
 
-# Every file is read again once in this time. All of them would take too long for each backup.
+# Every file is verified once in this time. Verifying all of them for each backup would take too long.
 _READ_AGAIN_US = 7 * 24 * 3600 * 1_000_000
 
 
@@ -35,7 +35,9 @@ def _sound(folder: Files, name: str) -> bytes | None:
 
 
 def files_beside(backup: Path, progress: Progress = no_progress) -> Iterator[tuple[str, bytes | None]]:
-    """Yield the files that a backup only names, with their verified content, or None. Raises BackupError, OSError."""
+    """Yield the name and verified content of each archive file that is stored beside a backup. The content is None if
+    there is no intact copy. Raises BackupError, OSError.
+    """
     names = names_beside(backup)
     folders = _folders(backup.parent.resolve(), backup.resolve().parent)
     for done, name in enumerate(names, 1):
@@ -44,7 +46,9 @@ def files_beside(backup: Path, progress: Progress = no_progress) -> Iterator[tup
 
 
 class Folder:
-    """The folder of one peer during one backup. `last` is the backup before. Methods raise OSError."""
+    """Updates a peer's folder of archive files during one scheduled backup. `last` is the previous backup. Methods
+    raise OSError.
+    """
 
     def __init__(self, directory: Path, cluster_id: str, peer: str, last: Kept | None, now_us: int) -> None:
         self._directory = directory
@@ -57,7 +61,9 @@ class Folder:
                 self._trusted = {name for name in names_beside(last.file) if not _is_due(name, last.created_us, now_us)}
 
     def present(self) -> set[str]:
-        """Return the names of the files that probably need no more space."""
+        """Return the names of the archive files that this or another peer's folder has, which probably need no more
+        space.
+        """
         names = set(self._files.names())
         for other in self._others:
             with suppress(OSError):
@@ -65,14 +71,17 @@ class Folder:
         return names
 
     def keep(self, name: str, size: int | None, source: Directory, expect_room: Callable[[int], None]) -> bool:
-        """Get a file into the folder; return False if there is no sound copy. Call `sync` later. Raises BackupError."""
+        """Make sure that the folder has an archive file, by a hard link from another folder or by a copy.
+
+        Return False if there is no intact copy anywhere. Call `sync` later. Raises BackupError.
+        """
         path = self._files.path / name
         if (name in self._trusted and path.exists() and path.stat().st_size == size) or _sound(self._files, name):
             return True
         data = None
         for other in self._others:
             if data := _sound(other, name):
-                with suppress(OSError):  # no hard links here, or a damaged file is in the way
+                with suppress(OSError):  # no hard links here, or a corrupt file is in the way
                     path.parent.mkdir(mode=0o700, exist_ok=True)
                     path.hardlink_to(other.path / name)
                     return True
@@ -91,8 +100,10 @@ class Folder:
             self._files.sync()
 
     def sweep(self) -> None:
-        """Delete the files that no backup of this peer names, be it renamed. One that can't be read now may name every
-        file that is not younger than itself."""
+        """Delete the archive files that none of this peer's backups refers to; renamed backups count too.
+
+        If a backup is unreadable, keep every file that is not newer than it.
+        """
         if not (paths := self._files.paths()):
             return
         named: set[str] = set()
@@ -111,6 +122,6 @@ class Folder:
 
 
 def _is_due(name: str, since_us: int, now_us: int) -> bool:
-    """Whether the moment of the week at which this file is read again has passed."""
+    """Return whether the weekly time at which an archive file is verified lies between `since_us` and `now_us`."""
     moment_us = (zlib.crc32(name.encode()) * _READ_AGAIN_US) >> 32
     return (moment_us - since_us) % _READ_AGAIN_US < now_us - since_us

@@ -1,6 +1,7 @@
-"""The newest backup of a peer, and whether the registry has a recent one.
+"""Finds the age of a peer's newest backup, and whether the registry has a recent backup.
 
-`raftreg backup create` runs in another process, often from cron. So it leaves a note in the peer's directory.
+`raftreg backup create` runs in another process, often from cron, so it records the time in a file in the peer's
+directory.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ _NOTE = "last-backup"
 
 
 def note(data_dir: Path, cluster_id: str, created_us: int) -> None:
-    """The peer can read the note even if root has written it. Raises OSError."""
+    """Record a backup's time in the peer's data directory. The peer can read the file even if root has written it.
+    Raises OSError.
+    """
     unfinished = data_dir / f".{_NOTE}.new"
     unfinished.unlink(missing_ok=True)
     with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
@@ -32,7 +35,9 @@ def note(data_dir: Path, cluster_id: str, created_us: int) -> None:
 
 
 def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -> float | None:
-    """Of the newest backup, scheduled or not; None if none is known. `schedule` is `BackupKeeper.status`."""
+    """Return the age in seconds of a peer's newest backup, scheduled or manual, or None if none is known. `schedule` is
+    the result of `BackupKeeper.status`.
+    """
     times_us: list[int] = [schedule["last"]["created_us"]] if schedule and schedule["last"] else []
     with suppress(OSError, ValueError):
         noted_cluster, created_us = (data_dir / _NOTE).read_text(encoding="ascii").split()
@@ -42,7 +47,9 @@ def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -
 
 
 def has_recent(statuses: Iterable[Mapping[str, Any]]) -> bool | None:
-    """Whether one of the peers with these statuses has a recent backup; None if a voter is missing or can't tell."""
+    """Return whether any of the peers with these statuses has a recent backup. Return None if that is unknown, because
+    a voter's status is missing or lacks the information.
+    """
     voters = set[str]()
     without = set[str]()
     for status in statuses:

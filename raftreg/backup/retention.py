@@ -1,4 +1,4 @@
-"""Which scheduled backups of a peer are kept. Files that this peer has not made are never deleted.
+"""The retention policy for a peer's scheduled backups. Files that this peer has not made are never deleted.
 
 A file belongs to the peer when both its name (cluster, peer, time) and its label say so. A file whose label cannot be
 read is never deleted either.
@@ -34,12 +34,12 @@ class Kept:
 
 
 def file_name(cluster_id: str, peer: str, created_us: int) -> str:
-    """The name of a scheduled backup. Peers may share a directory."""
+    """Return the file name of a scheduled backup. It includes cluster and peer, because peers may share a directory."""
     return f"{cluster_id}-{peer}-{_utc(created_us):%Y%m%dT%H%M%S.%fZ}{_SUFFIX}"
 
 
 def own(directory: Path, cluster_id: str, peer: str) -> list[Kept]:
-    """This peer's scheduled backups in a directory, oldest first. Raises OSError."""
+    """Return a peer's scheduled backups in a directory, oldest first. Raises OSError."""
     found = []
     with os.scandir(directory) as entries:
         files = [directory / entry.name for entry in entries if _is_name(entry.name, cluster_id, peer)]
@@ -54,7 +54,9 @@ def own(directory: Path, cluster_id: str, peer: str) -> list[Kept]:
 
 
 def remove_partial(directory: Path, cluster_id: str, peer: str) -> int:
-    """Delete the partial backups of processes that were killed; returns their number. Raises OSError."""
+    """Delete the partial backups that this peer's killed backup processes left, and return their number. Raises
+    OSError.
+    """
     with os.scandir(directory) as entries:
         names = [entry.name for entry in entries]
     partial = [
@@ -70,7 +72,9 @@ def remove_partial(directory: Path, cluster_id: str, peer: str) -> int:
 
 
 def expired(backups: Iterable[Kept], made: Kept, *, keep: int, keep_daily: int) -> list[Kept]:
-    """The backups to delete, oldest first, after `made` was made and verified. `made` itself is always kept."""
+    """Return the backups to delete, oldest first. The new, verified backup `made` is kept, as are the `keep` newest and
+    the newest of each of the last `keep_daily` days that have one.
+    """
     newest_first = sorted({*backups, made}, key=lambda kept: kept.created_us, reverse=True)
     of_days: dict[datetime.date, Kept] = {}
     for one in newest_first:
@@ -80,7 +84,7 @@ def expired(backups: Iterable[Kept], made: Kept, *, keep: int, keep_daily: int) 
 
 
 def remove(backups: Iterable[Kept]) -> int:
-    """Delete these files; returns their number. Raises OSError."""
+    """Delete the files of these backups, and return their number. Raises OSError."""
     count = 0
     for one in backups:
         one.file.unlink(missing_ok=True)

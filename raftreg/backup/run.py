@@ -7,10 +7,10 @@ peer. It reports events on stdout, one JSON map per line:
     {"event": "found", "file", "created_us", "bytes"}     the newest backup that existed before
     {"event": "not_due"}                                  that one is younger than the period; nothing was done
     {"event": "nothing_yet"}                              the peer has not applied any entry yet
-    {"event": "working"}                                  now and then: a large archive takes long
+    {"event": "working"}                                  sent periodically, since a large archive takes long
     {"event": "copied"}                                   pages of the database are no longer pinned
     {"event": "done", "file", "created_us", "bytes", "seconds"}
-    {"event": "lacks", "count"}                           archive files that were missing or damaged
+    {"event": "lacks", "count"}                           archive files that were missing or corrupt
     {"event": "removed", "count"}
     {"event": "failed", "reason", "message"}              reason: one of REASONS
 """
@@ -43,7 +43,7 @@ _NO_ROOM_ERRORS = (errno.ENOSPC, errno.EDQUOT)
 
 @dataclass(frozen=True)
 class Job:
-    """What to back up, where to, and how many backups to keep."""
+    """The settings of one scheduled backup run: source, target directory, period and retention."""
 
     data_dir: str
     cluster_id: str
@@ -74,9 +74,8 @@ def run(job: Job, tell: Tell, go_on: Callable[[], bool], now_us: int) -> None:
     directory.mkdir(mode=0o700, exist_ok=True)
     backup_retention.remove_partial(directory, job.cluster_id, job.peer)
     before = backup_retention.own(directory, job.cluster_id, job.peer)
-    past = [
-        kept for kept in before if kept.created_us <= now_us
-    ]  # a backup dated in the future does not delay the next one
+    # A backup that is dated in the future does not delay the next one.
+    past = [kept for kept in before if kept.created_us <= now_us]
     if past:
         tell("found", **_facts(past[-1]))
     if past and now_us < past[-1].created_us + job.every_s * 1_000_000:
@@ -123,7 +122,7 @@ def _facts(kept: Kept) -> dict[str, Any]:
 
 
 def reason_of(error: Exception) -> str:
-    """The reason of a failure as one of REASONS, for metrics."""
+    """Classify a backup's error as one of `REASONS`, for metrics."""
     if isinstance(error, NoRoom) or (isinstance(error, OSError) and error.errno in _NO_ROOM_ERRORS):
         return NO_ROOM
     if isinstance(error, TimeoutError):

@@ -29,7 +29,9 @@ _PACKAGE = Path(__file__).resolve().parents[1]
 
 @dataclass(frozen=True)
 class Last:
-    """The newest known backup. `seconds` is the time that it took; None: it was made before this peer was started."""
+    """The newest known scheduled backup. `seconds` is its duration, or None if it was only found on disk, as after a
+    restart.
+    """
 
     file: str
     created_us: int
@@ -72,17 +74,19 @@ class BackupKeeper:
         self._last: Last | None = None
 
     async def run(self) -> None:
-        """Run until cancelled. That ends the current backup process, whose partial file is deleted by the next one."""
+        """Make backups on schedule until cancelled. Cancelling kills the current backup process; the next run deletes
+        its partial file.
+        """
         while True:
             wait_s = await self._once() if self._applied() > 1 else _NOTHING_YET_RETRY_S
             await asyncio.sleep(wait_s)
 
     def _pause_s(self) -> float:
-        """The least pause between two backups, also after a failed one."""
+        """Return the shortest pause between two backup attempts, in seconds."""
         return min(self._limits.backup_retry_s, self._schedule.every_s)
 
     async def _once(self) -> float:
-        """Make a backup if one is due; returns the seconds until the next check."""
+        """Make a backup if one is due, and return the seconds until the next check."""
         self._running, self._started = True, time.monotonic()
         try:
             return await self._run_process()
@@ -114,7 +118,9 @@ class BackupKeeper:
         return wait_s
 
     async def _next_event(self, process: Process) -> dict[str, Any] | None:
-        """The next event that the process reports; None at its end. Raises TimeoutError when a step takes too long."""
+        """Return the next event that the backup process reports, or None when its output ends. Raises TimeoutError if
+        it is silent for too long.
+        """
         assert process.stdout is not None
         patience_s = self._limits.snapshot_reader_max_s + _OVERDUE_S
         try:
@@ -126,7 +132,9 @@ class BackupKeeper:
         return event
 
     def _note(self, event: dict[str, Any], wait_s: float | None) -> float | None:
-        """Update the status; returns the seconds until the next check, once they are known."""
+        """Update the status from an event of the backup process. Return the seconds until the next check, or `wait_s`
+        if the event doesn't determine them.
+        """
         kind = event.pop("event")
         if kind == "failed":
             self._fail(event["reason"], event["message"])
@@ -155,7 +163,7 @@ class BackupKeeper:
         self._failed(reason)
 
     def errors(self) -> list[str]:
-        """The last failure as a sentence that names the last good backup; empty when the last backup is whole."""
+        """Return a message if the last scheduled backup failed or lacks archive files, or else an empty list."""
         if self._trouble is None:
             lacks = f"the last scheduled backup lacks {self._lacks} archive files; run `raftreg verify --scrub`"
             return [lacks] if self._lacks else []
@@ -163,7 +171,7 @@ class BackupKeeper:
         return [f"the last scheduled backup failed, {since}: {self._trouble}"]
 
     def status(self) -> dict[str, Any]:
-        """Plain values; `last` is None while no backup of this peer is known."""
+        """Return the schedule's settings and results for status output. `last` is None while no backup is known."""
         return {
             "directory": self._job.directory,
             "every_s": self._schedule.every_s,

@@ -1,1 +1,1 @@
-"""What is done to directories of peers that are stopped: made, changed, recovered, rejoined, checked."""
+"""Operations on the directories of stopped peers: initialisation, voter changes, recovery, rejoining and checks."""

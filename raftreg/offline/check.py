@@ -21,7 +21,9 @@ _STEP_BYTES = 8 << 20
 
 @dataclass
 class Report:
-    """`findings` are sentences about damage; without any the store is sound."""
+    """The result of checking a store. `findings` describes the corruption found, and is empty if the store is
+    intact.
+    """
 
     peer: str
     applied: int = 0
@@ -35,7 +37,7 @@ class Report:
 def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _total: None) -> Report:
     """Check log, meta rows, every row of the state against its digest, derived rows and invariants.
 
-    `progress(rows read, rows in total)` is called now and then. All images are in memory while they are compared.
+    `progress(rows read, rows in total)` is called periodically. All images are in memory while they are compared.
     Raises StoreError when the store cannot be opened.
     """
     store = readable(Store(data_dir, map_size_bytes=0, read_only=True))
@@ -87,7 +89,7 @@ def _check_rows(store: Store, report: Report, progress: Callable[[int, int], Non
     except AssertionError as broken:
         run.findings.append(f"the state contradicts itself: {broken}")
     except Exception as error:
-        # Decoding a damaged row can raise any exception.
+        # Decoding a corrupt row can raise any exception.
         run.findings.append(f"the state cannot be read: {error!r}")
     report.rows = run.rows
     report.findings += run.findings

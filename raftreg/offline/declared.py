@@ -1,4 +1,4 @@
-"""The store of a declared peer, which `raftreg serve` makes by itself (`raftreg.raft.founding`)."""
+"""Creates the store of a peer with static membership, when `raftreg serve` starts; see `raftreg.raft.founding`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ logger = logging.getLogger(__name__)
 
 
 def lacking(config: PeerConfig) -> Empty | None:
-    """What this peer tells the others while it lacks its store; None: it can start. Raises StoreError."""
+    """Return this peer's response to bootstrap queries if it must still bootstrap or join a cluster.
+
+    If its store is ready, delete the leftover bootstrap files and return None. Raises StoreError.
+    """
     has_data = has_store(config.data_dir)
     if has_data and not _must_grow(config):
         forget_disk_id(config.data_dir)
@@ -29,7 +32,7 @@ def lacking(config: PeerConfig) -> Empty | None:
 
 
 def _must_grow(config: PeerConfig) -> bool:
-    """Whether the store is that of a single voter, as after a restore, and more are declared."""
+    """Return whether the store has a single voter, as after a restore, while the configuration lists more."""
     if len(config.raft_peers) == 1 or read_identity(config.data_dir).peers != (config.name,):
         return False
     with stored_peer.opened(config) as store:
@@ -37,7 +40,9 @@ def _must_grow(config: PeerConfig) -> bool:
 
 
 def make_store(config: PeerConfig, decision: Found | Join) -> None:
-    """Raises StoreError."""
+    """Carry out the decision to bootstrap or join: create the store, or extend a single voter's store to all configured
+    voters. Raises StoreError.
+    """
     if isinstance(decision, Join):
         initialise_as(config.data_dir, decision.identity, recovering=decision.recovering)
     elif has_store(config.data_dir):

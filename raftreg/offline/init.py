@@ -36,13 +36,14 @@ DEFAULT_API = "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
 _REVOKED = "revoked"
-_RECORD = ".initialised"  # the plan's hash and the cluster ID: the directories of peers may move to their machines
+# A file with the plan's hash and the cluster ID. It remains when the peers' directories move to their machines.
+_RECORD = ".initialised"
 _PROBE_S = 0.5
 _ASK_S = 5.0
 
 
 class InitError(Exception):
-    """Nothing was made; the message says why and what to do."""
+    """A command that sets up, changes or recovers a cluster can't proceed; the message says why and what to do."""
 
 
 @dataclass(frozen=True)
@@ -64,8 +65,11 @@ class PlannedObserver:
 
 @dataclass(frozen=True)
 class Plan:
-    """What `initialise` creates. `gateways` maps names to zones. `level` is the cluster's first feature level.
-    Peers that are `declared` get no stores, and the ID is only that of their authority."""
+    """The peers and certificates of a new cluster that `initialise` creates.
+
+    `gateways` maps names to zones, and `level` is the first feature level. With `declared` (static membership) the
+    voters get no stores, and the generated ID identifies only the certificate authority.
+    """
 
     peers: Sequence[PlannedPeer]
     gateways: dict[str, str] = field(default_factory=dict)
@@ -76,14 +80,17 @@ class Plan:
 
     @property
     def hash(self) -> str:
-        """Without the level, whose default in `raftreg init` rises with releases."""
+        """A fingerprint of the plan, by which a repeated `raftreg init` is recognized. It omits the feature level,
+        whose default rises with releases.
+        """
         return hashlib.sha256((repr(self) + " declared" * self.declared).encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True)
 class ClusterIdentity:
-    """The cluster, epoch and voter set that a new store belongs to. `founders` are the voters with which the generation
-    began; empty: those in the configuration."""
+    """The cluster, epoch and voter set that a new store belongs to. `founders` are the initial voters of the membership
+    generation; if empty, the configured voters are used.
+    """
 
     cluster_id: str
     epoch: int = 1
@@ -93,7 +100,7 @@ class ClusterIdentity:
 
 
 def parse_peer(text: str) -> PlannedPeer:
-    """NAME=RAFT_HOST:PORT,API_HOST:PORT. Raises InitError."""
+    """Parse a `--peer` argument of the form NAME=RAFT_HOST:PORT,API_HOST:PORT. Raises InitError."""
     name, equals, addresses = text.partition("=")
     raft, comma, api = addresses.partition(",")
     if not (equals and comma):
@@ -108,7 +115,7 @@ def parse_peer(text: str) -> PlannedPeer:
 
 
 def parse_observer(text: str) -> PlannedObserver:
-    """NAME=API_HOST:PORT. Raises InitError."""
+    """Parse an observer argument of the form NAME=API_HOST:PORT. Raises InitError."""
     name, equals, api = text.partition("=")
     if not equals or "," in api:
         raise InitError(
@@ -123,7 +130,7 @@ def parse_observer(text: str) -> PlannedObserver:
 
 
 def parse_gateway(text: str) -> tuple[str, str]:
-    """NAME=ZONE. Raises InitError."""
+    """Parse a `--gateway` argument of the form NAME=ZONE into name and zone. Raises InitError."""
     name, equals, zone = text.partition("=")
     if not equals:
         raise InitError(f"--gateway {text!r}: write NAME=ZONE")
@@ -134,7 +141,7 @@ def parse_gateway(text: str) -> tuple[str, str]:
 
 
 def parse_gateways(texts: Sequence[str]) -> dict[str, str]:
-    """Zones by gateway, from NAME=ZONE. Raises InitError."""
+    """Parse NAME=ZONE arguments into a mapping from gateway to zone. Raises InitError."""
     gateways = dict(parse_gateway(text) for text in texts)
     if len(gateways) != len(texts):
         raise InitError("a gateway is listed twice; its name is unique in all zones")
@@ -142,13 +149,14 @@ def parse_gateways(texts: Sequence[str]) -> dict[str, str]:
 
 
 def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
-    """Make authority, certificates, configurations and empty stores below `directory`; returns the cluster ID.
+    """Create a cluster's certificate authority, certificates, configurations and empty stores in `directory`, and
+    return the cluster ID.
 
-    Raises InitError when a listed peer exists already: it has a directory here, or (unless `offline`) a program answers
+    Raises InitError if a listed peer exists already: it has a directory here, or (unless `offline`) a program listens
     at one of its addresses.
     """
     check_plan(plan)
-    # What this plan needs, complete, but not in place yet.
+    # A staging directory, which appears only once it holds everything for this plan.
     complete = directory / f".init-{plan.hash}"
     if not complete.exists():
         _refuse_existing(directory, plan)
@@ -167,7 +175,9 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
 
 
 def made_before(directory: Path, plan: Plan) -> str | None:
-    """The ID of the cluster that `initialise` has completed in `directory` from the same plan."""
+    """Return the cluster ID if `initialise` has already completed the same plan in `directory`, or else None. With
+    static membership the ID may be empty.
+    """
     if (directory / f".init-{plan.hash}").exists() or not (directory / "ca.pem").exists():
         return None
     with contextlib.suppress(OSError, ValueError):
@@ -194,7 +204,9 @@ def _addresses(peers: Sequence[PlannedPeer]) -> list[str]:
 
 
 def check_plan(plan: Plan) -> None:
-    """Raises InitError when names or addresses collide, or the number of voters is even."""
+    """Validate a plan. Raises InitError for duplicate or unusable names, duplicate addresses, or an even number of
+    voters.
+    """
     names = [peer.name for peer in plan.peers]
     observers = [observer.name for observer in plan.observers]
     addresses = [*_addresses(plan.peers), *(observer.api for observer in plan.observers)]
@@ -236,7 +248,7 @@ def _refuse_existing(directory: Path, plan: Plan) -> None:
 
 
 def refuse_answering(addresses: Sequence[str]) -> None:
-    """Raises InitError when a program answers at one of the addresses of a new peer."""
+    """Check that no program listens at the addresses of new peers, and raise InitError otherwise."""
     for address in asyncio.run(answering(addresses)):
         raise InitError(
             f"a program answers at {address}: a peer of an existing cluster, or another server on that port. "
@@ -245,7 +257,7 @@ def refuse_answering(addresses: Sequence[str]) -> None:
 
 
 async def answering(addresses: Iterable[str]) -> list[str]:
-    """The addresses at which a program accepts connections."""
+    """Return the addresses, among those given, at which a program accepts connections."""
 
     async def answers(address: str) -> bool:
         host, port = config.split_address(address)
@@ -290,7 +302,7 @@ def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
 
 
 def _subjects(gateways: dict[str, str], clients: Sequence[str]) -> dict[Path, Subject]:
-    """The subjects of their certificates, by the place below the cluster's directory."""
+    """Return the certificate subjects of gateways and clients, keyed by their path within the cluster's directory."""
     found = {Path(GATEWAYS, name): Subject(name, "gateway", zone) for name, zone in gateways.items()}
     return found | {Path(CLIENTS, name): Subject(name, "client") for name in clients}
 
@@ -304,9 +316,11 @@ def add_certificates(
     replace: bool = False,
     peers: Sequence[PlannedPeer] = (),
 ) -> dict[Path, bool]:
-    """Make certificates for further gateways, given with their zones, clients and peers; returns where each is, and
-    whether it is new. `directory` is one that `initialise` made. Those that were made before stay, unless they are to
-    be replaced. Raises InitError and makes none if one of the places has something else, or a revoked one."""
+    """Issue certificates for further gateways, clients and peers, in a `directory` that `initialise` created.
+
+    `gateways` maps names to zones. Return each certificate's directory, and whether it is new. Without `replace`,
+    existing certificates are kept; if one is revoked or invalid, InitError is raised and none is issued.
+    """
     _check_clients(clients)
     for peer in peers:
         check_plan(Plan([peer]))
@@ -336,7 +350,9 @@ def add_certificates(
 
 
 def mark_revoked(directory: Path, role: str, name: str) -> None:
-    """Leave a mark beside the certificate, if `directory` has it: `add_certificates` can't ask the registry."""
+    """Mark a gateway's or client's certificate in `directory` as revoked, if it is there. `add_certificates` needs the
+    mark because it can't query the registry.
+    """
     is_in_clients = role == ("operator" if name == OPERATOR else "client")
     if is_in_clients or role == "gateway":
         with contextlib.suppress(OSError):  # there is none, or the directory is read-only
@@ -403,7 +419,7 @@ def make_observer(
 
 
 def fetch_identity(endpoints: list[str], tls: ssl.SSLContext | None) -> ClusterIdentity:
-    """The identity of a cluster, from one of its running peers. Raises InitError."""
+    """Fetch a cluster's ID, epoch and voter set from one of its running peers. Raises InitError."""
     return asyncio.run(_identity(endpoints, tls))
 
 

@@ -1,9 +1,9 @@
-"""How a new machine gets what its peer or gateway needs: with one short-lived token, without the authority's key.
+"""Sets up a peer or gateway on a new machine from a short-lived token, without the certificate authority's key.
 
-`raftreg peer add` makes the peer's certificate where the authority is, seals it together with everything else that the
-peer must know, and leaves the sealed **invitation** with the voters for an hour. The token has the key to the seal, and
-a certificate that is good for nothing but fetching this invitation. No peer can read it.
-`raftreg gateway add` does the same for a gateway. A token works for one directory (`raftreg.credentials.invitations`).
+`raftreg peer add` issues the peer's certificate on the machine that has the authority. It encrypts the certificate with
+the peer's settings, and stores this **invitation** on the voters for an hour. The token holds the decryption key, and a
+certificate that can only fetch this invitation. No peer can read it. `raftreg gateway add` does the same for a gateway.
+A token works for one directory (`raftreg.credentials.invitations`).
 """
 
 from __future__ import annotations
@@ -41,13 +41,15 @@ from raftreg.storage.identity import initialise
 T = TypeVar("T")
 
 VALID_S = 3600
-"""How long a token and its invitation are good for."""
-_FETCH_MAX_S = 10.0  # an answer that comes too late has used the token up
+"""The lifetime of a join token and its invitation, in seconds."""
+_FETCH_MAX_S = 10.0  # generous, because a request that times out may still use up the token
 _CLAIM_OF_PROCESS = secrets.token_hex()
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """All that a new peer needs. `raft` and `api` are the addresses of all peers by name, the new one included."""
+    """The identity, addresses and credentials for a new peer. `raft` and `api` are the addresses of all peers by name,
+    including the new peer.
+    """
 
     name: str
     cluster_id: str
@@ -64,7 +66,7 @@ class Invitation(msgspec.Struct, frozen=True):
 
 
 class GatewayInvitation(msgspec.Struct, frozen=True):
-    """All that a new gateway needs. `endpoints` are the API URLs of the voters."""
+    """The name, zone and credentials for a new gateway. `endpoints` are the API URLs of the voters."""
 
     gateway: str
     zone: str
@@ -76,7 +78,9 @@ class GatewayInvitation(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Token:
-    """`join` names the invitation, `urls` are those of peers that have it."""
+    """A join token: the short-lived credentials that fetch and decrypt one invitation. `join` is the invitation's ID,
+    and `urls` are the peers that hold it.
+    """
 
     join: str
     urls: list[str]
@@ -97,7 +101,9 @@ class Token:
 
     @staticmethod
     def parse(text: str, command: str = "raftreg peer add", *, may_have_expired: bool = False) -> Token:
-        """Raises InitError, which names the `command` that prints such tokens."""
+        """Decode a join token. Raises InitError if it is invalid or expired; the message names the `command` that
+        prints such tokens.
+        """
         try:
             join, urls, cert, number = msgpack.unpackb(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
             key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
@@ -114,7 +120,7 @@ class Token:
         return self._fernet().encrypt(msgspec.msgpack.encode(invitation))
 
     def open_as(self, sealed: bytes, form: type[T]) -> T:
-        """The invitation in `sealed`, which must have this form. Raises InitError."""
+        """Decrypt an invitation and decode it as the type `form`. Raises InitError."""
         try:
             return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=form)
         except (InvalidToken, msgspec.ValidationError):
@@ -128,7 +134,9 @@ class Token:
         return Fernet(base64.urlsafe_b64encode(hashlib.sha256(b"raftreg join" + number).digest()))
 
     def context(self) -> ssl.SSLContext:
-        """For fetching the invitation. Who answers is not checked: nobody else can make a seal that opens."""
+        """Return the TLS context for fetching the invitation. It does not verify the server, because only a holder of
+        the token can produce an invitation that decrypts.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         with tempfile.NamedTemporaryFile() as file:
@@ -139,7 +147,9 @@ class Token:
 
 
 async def leave(registry: Client, token: Token, invitation: msgspec.Struct) -> Token:
-    """Leave the sealed invitation with all voters that answer. Raises RegistryError if none does."""
+    """Encrypt an invitation, store it on all reachable voters, and return the token. Raises RegistryError if none
+    accepts it.
+    """
     answers = await registry.each("PUT", f"joins/{token.join}", body={"sealed": token.seal(invitation).decode()})
     refusals = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
     if len(refusals) == len(answers):
@@ -148,8 +158,10 @@ async def leave(registry: Client, token: Token, invitation: msgspec.Struct) -> T
 
 
 async def fetch(text: str, form: type[T], command: str, directory: Path | None = None) -> T:
-    """The invitation of a token that `command` has printed. It can be fetched again only for the same `directory`.
-    Raises InitError with the answer of each peer."""
+    """Fetch and decrypt the invitation for the token `text`, which `command` has printed.
+
+    It can be fetched again only for the same `directory`. Raises InitError.
+    """
     token = Token.parse(text, command)
     with claim_of(directory, token.join) if directory else nullcontext(_CLAIM_OF_PROCESS) as claim:
         return await _fetch(token, form, command, claim)
@@ -169,7 +181,7 @@ async def _fetch(token: Token, form: type[T], command: str, claim: str) -> T:
 
 
 def check_vacant(directory: Path) -> None:
-    """Raises InitError if a new peer can't have this directory."""
+    """Check that a new peer's directory is missing or has no content, and raise InitError otherwise."""
     if not is_vacant(directory, config.FILE_NAME):
         raise InitError(f"{directory} is not empty; choose another directory, or move its content away")
 

@@ -1,4 +1,4 @@
-"""The note of the highest epoch in which a peer has run.
+"""A file that records the highest epoch in which a peer has run.
 
 It lies beside the store, so it is still there when the store was moved away for a restore. The restore then begins a
 higher epoch, and so continues with higher IDs, however old its backup is.
@@ -20,7 +20,7 @@ _NOTE = "last-epoch"
 
 
 def read(data_dir: Path, cluster_id: str) -> int:
-    """Return the noted epoch of this cluster, or 1 if there is no readable note."""
+    """Return the highest epoch of this cluster that is recorded in `data_dir`, or 1 if there is no readable record."""
     with suppress(OSError, ValueError):
         noted_cluster, epoch = (data_dir / _NOTE).read_text(encoding="utf-8").split()
         if noted_cluster == cluster_id:
@@ -29,7 +29,9 @@ def read(data_dir: Path, cluster_id: str) -> int:
 
 
 def note(data_dir: Path, identity: Identity) -> None:
-    """Call it before a peer serves. A full disk must not prevent the start, so a failure is only logged."""
+    """Record a peer's epoch if it is the highest so far. Call it before the peer serves. A failure is only logged,
+    because a full disk must not prevent the start.
+    """
     if identity.epoch > read(data_dir, identity.cluster_id):
         try:
             replace_file(data_dir / _NOTE, f"{identity.cluster_id} {identity.epoch}\n")

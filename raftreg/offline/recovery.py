@@ -1,11 +1,14 @@
-"""`raftreg recover`: begins a new epoch from one survivor or from a backup, after the quorum is lost for good.
+"""`raftreg recover`: begins a new epoch from one surviving voter or from a backup, after the quorum is lost for good.
 
 The result is a cluster of one voter with all remaining data, which leads alone. Other voters join by `raftreg peer
-add`. Its log continues with `begin_epoch` after the last entry that is known to be committed. The entries after
-that follow it: perhaps more than was committed, but every acknowledged one that the survivor holds. They are applied in
-an epoch of their own, with its image numbers, because the other voters may have committed other entries in their place,
-and have given the same numbers to other images. Then the epoch begins in which the registry goes on. To gateways the
-entries belong to the past: a change that they made on top of one of them is no conflict with it.
+add`.
+
+The entries after the last one that is known to be committed are **uncertain**. They are kept: perhaps more than was
+committed, but every acknowledged entry that the survivor holds. A `begin_epoch` is inserted before them, so that they
+are applied in an epoch of their own, with its image numbers. The reason is that the other voters may have committed
+other entries in their place, and have given the same numbers to other images. After them begins the epoch in which the
+registry continues. To gateways the uncertain entries belong to the past: a change that a gateway made on top of one of
+them does not conflict with it.
 
 The store changes in one transaction (survivor) or one rename (backup), then the configuration changes. Running the
 command again completes an interrupted change.
@@ -57,7 +60,9 @@ _AGE_MAX_H = 100 * 365 * 24  # a greater age of a cluster means that a clock is 
 
 
 def cluster_age_us(settings: PeerConfig, now_us: int) -> int:
-    """The age of the cluster's authority: every machine has its date, whichever backup is restored. 0 if unreadable."""
+    """Return the cluster's age by its CA certificate, or 0 if that is unreadable. The certificate's date is the same on
+    every machine, whichever backup is restored.
+    """
     try:
         authority = x509.load_pem_x509_certificate(settings.tls.ca.read_bytes())
     except (OSError, ValueError):
@@ -66,7 +71,7 @@ def cluster_age_us(settings: PeerConfig, now_us: int) -> int:
 
 
 def id_offset(age_us: int) -> int:
-    """Where an epoch begins in its range of IDs, by the age of the cluster.
+    """Return the offset at which a new epoch starts within its range of IDs. It grows with the cluster's age.
 
     This orders two restores or recoveries that choose the same epoch. The offset grows by 1.6 * 10^11 / (age + 1 h): by
     5,000 a second after a year. If the clock is evidently wrong, it is random.
@@ -77,7 +82,7 @@ def id_offset(age_us: int) -> int:
 
 
 def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int, age_us: int = 0) -> bytes:
-    """The log entry with which an epoch begins. Raises InitError if the registry would refuse it."""
+    """Return the log entry that begins an epoch. Raises InitError if the registry would refuse it."""
     command: dict[str, Any] = {"op": "begin_epoch", "epoch": epoch}
     if id_floor is None:
         command["id_offset"] = id_offset(age_us)
@@ -91,12 +96,16 @@ def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int, age_us: int
 
 
 def _floor_before(epoch: int, id_floor: int | None) -> int | None:
-    """The floor for the uncertain entries before `epoch`. If `id_floor` lies above their range, they use that range."""
+    """Return the ID floor for the epoch before `epoch`, in which possibly uncommitted entries are applied. It is
+    `id_floor`, or None if that lies above the ID range of that epoch.
+    """
     return id_floor if id_floor is not None and id_floor < (epoch - 1) * EPOCH_IDS else None
 
 
 def wrong_clock(latest_us: int, now_us: int) -> list[str]:
-    """A warning if this machine's clock is before the latest date of the state: the new epoch takes its time."""
+    """Return a warning, in a list, if this machine's clock is well before the state's latest timestamp. The new epoch
+    takes its time from that clock.
+    """
     if latest_us - now_us <= CLOCK_BACK_IGNORED_US:
         return []
     behind_s = (latest_us - now_us) // 1_000_000
@@ -104,14 +113,15 @@ def wrong_clock(latest_us: int, now_us: int) -> list[str]:
 
 
 def head_of(found: StoredPeer) -> tables.Head:
-    """The counters and the date of what a stopped peer has applied."""
+    """Return the head row of a stopped peer's state, with its counters and latest timestamp."""
     with stored_peer.opened(found.settings) as store:
         return tables.read_head(store.view())
 
 
 def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
-    """Raises InitError when a peer of the configuration or at one of `more` addresses answers: then the quorum may not
-    be lost."""
+    """Check that nothing listens at the configured peers' addresses or at `more`. Otherwise raise InitError, since the
+    quorum may not be lost.
+    """
     addresses = dict.fromkeys([*voter_change.addresses_of(settings), *more])
     if answering := asyncio.run(cluster_init.answering(addresses)):
         raise InitError(
@@ -124,7 +134,7 @@ def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
 
 
 def survivor(configured: Configured) -> StoredPeer:
-    """What the survivor holds. Raises InitError, StoreError when there cannot be a recovery from it."""
+    """Read the stopped voter from which to recover. Raises InitError or StoreError if it can't be used for that."""
     if configured.settings.observer:
         raise InitError(
             f"{configured.file.parent} is of an observer, which can't become a voter. If no voter is left, make a "
@@ -143,7 +153,9 @@ def survivor(configured: Configured) -> StoredPeer:
 
 
 def losses(found: StoredPeer) -> list[str]:
-    """What a survivor may lack, as sentences. It knows of the other voters only what they held at its last contact."""
+    """Return messages on what a recovery from this surviving voter may lose. It knows the other voters' logs only as of
+    its last contact with them.
+    """
     term, index = found.last
     name = found.identity.peer
     lines = [f"{name} holds the log up to term {term}, index {index}, of that surely committed: {found.commit_index}"]
@@ -173,8 +185,9 @@ def losses(found: StoredPeer) -> list[str]:
 
 
 def is_begun(found: StoredPeer, voters: Sequence[str]) -> bool:
-    """Whether this survivor was recovered, alone or with these voters, and has applied nothing since: then running the
-    command again only completes it."""
+    """Return whether a recovery was already written to this store, alone or with these voters, and is not applied yet.
+    Running the command again then only completes it.
+    """
     alone = (found.identity.peer,)
     identity = found.identity
     grown = identity.previous_peers == alone and identity.peers == tuple(sorted(voters))
@@ -186,7 +199,9 @@ def is_begun(found: StoredPeer, voters: Sequence[str]) -> bool:
 
 
 def _date_us(entry: bytes, default_us: int) -> int:
-    """The date of an entry, or `default_us` if it has none: a log may end with an entry that can't be applied."""
+    """Return a log entry's timestamp, or `default_us` if it has none: a log may end with an entry that can't be
+    applied.
+    """
     try:
         _, date_us, _ = msgpack.unpackb(entry[1:])
     except (ValueError, TypeError):
@@ -203,14 +218,18 @@ def _begins(entry: bytes, epoch: int) -> bool:
 
 
 def is_from(found: StoredPeer, label: Label, epoch: int | None) -> bool:
-    """Whether this store was made from the backup with that label, for `epoch` (None: any), and not started since."""
+    """Return whether a store's applied state still has the counters of the backup with this label, as right after a
+    restore. If `epoch` is given, the store must be in it.
+    """
     head = head_of(found)
     state = head.applied, head.revision, head.next_id
     return state == (label.log_index, label.revision, label.next_id) and epoch in (None, found.identity.epoch)
 
 
 def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
-    """Let the image numbers of an epoch that was begun, and not started since, continue at `id_floor`."""
+    """Rewrite a recovery's unapplied log entries so that image numbers continue at `id_floor`. The peer must not have
+    been started since the recovery.
+    """
     with stored_peer.writable(found.settings) as owner:
         waiting = list(owner.log_after(machine.applied_index(owner.view())))
         owner.delete_log(waiting[0].log_index, waiting[-1].log_index)
@@ -239,8 +258,11 @@ def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, 
 def begin_epoch(
     owner: Store, epoch: int, *, id_floor: int | None, now_us: int, age_us: int = 0, others: Sequence[str] = ()
 ) -> None:
-    """Make a stopped peer the only voter of `epoch`. Uncertain entries get the one before. The other voters, and
-    `others`, count as removed: their certificates are no longer valid. The caller commits."""
+    """Make a stopped peer the only voter of `epoch`. The caller commits.
+
+    Entries that are not known to be committed are applied in `epoch - 1`. The other members, and `others`, count as
+    removed, which invalidates their certificates.
+    """
     incarnation = owner.identity.incarnation
     before = present_identity(owner)
     members = Members(owner, Journal(owner)).effect
@@ -257,7 +279,7 @@ def begin_epoch(
             before,
             epoch=epoch,
             peers=(before.peer,),
-            # Not the next number: a second recovery from the same backup must not fit to the voters of the first.
+            # Not the next number: a second recovery from the same backup must not match the voters of the first.
             membership_generation=max(before.membership_generation + 1, now_us // 1_000_000),
             previous_peers=(),
         )
@@ -291,10 +313,10 @@ def from_backup(
     now_us: int,
     progress: Progress = no_progress,
 ) -> Identity:
-    """Make the state of a backup the store of this peer, as the only voter of a new epoch. `progress` gets numbers of
-    bytes, then of the archive files beside the backup. Those that are missing or damaged are left out.
+    """Restore a backup as this peer's store, and make the peer the only voter of a new epoch.
 
-    Raises InitError, BackupError, StoreError; then nothing was changed.
+    `progress` counts bytes, then the archive files beside the backup; missing or corrupt ones are skipped. Raises
+    InitError, BackupError or StoreError; no store is created then.
     """
     settings = configured.settings
     if configured.has_store:
@@ -312,7 +334,11 @@ def from_backup(
 
 
 def new_epoch(stored: int, next_id: int, wanted: int | None, noted: int = 1) -> int:
-    """The epoch to begin: `wanted`, by default the next after those `stored` and `noted`. Raises InitError."""
+    """Return the epoch that a recovery begins: `wanted`, or by default `EPOCH_STEP` above the epochs known to be used.
+
+    `stored` is the epoch of the data, and `noted` comes from `raftreg.offline.last_epoch`. Raises InitError if `wanted`
+    is too low.
+    """
     # In the first release, --id-floor could lead into the range of a later epoch.
     least = max(stored, next_id // EPOCH_IDS) + EPOCH_STEP
     if wanted is not None and wanted < least:
@@ -364,14 +390,14 @@ def _install(owner: Store, backup: Backup) -> None:
 
 
 def origin_of(identity: Identity) -> Origin:
-    """The voter set with which the epoch began: a single voter, which others join."""
+    """Return the single-voter set with which a recovered epoch began, as the starting point for adding voters."""
     grown = identity.peers != (identity.peer,)
     generation = identity.membership_generation - (1 if grown else 0)
     return Origin(identity.cluster_id, identity.epoch, generation, (identity.peer,))
 
 
 def planned(settings: PeerConfig) -> PlannedPeer:
-    """A voter with the addresses in its own configuration."""
+    """Return a voter's name and addresses from its own configuration."""
     api = settings.api_peers.get(settings.name, settings.api_listen).split("://")[-1].rstrip("/")
     return PlannedPeer(settings.name, settings.raft_peers[settings.name], api)
 
@@ -383,7 +409,7 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
 
 
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:
-    """Move stores of older epochs aside, so that their peers can join the new one. Returns a sentence for each."""
+    """Move the stores of older epochs aside, so that their peers can join the new epoch. Return a message for each."""
     moved = []
     for one in stored_peer.below(directory):
         data_dir = one.settings.data_dir

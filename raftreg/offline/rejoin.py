@@ -30,9 +30,11 @@ Status = dict[str, Any]
 
 
 def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path | None]:
-    """Make the empty store; returns the cluster ID and where the old store was moved to (with `replace`), if any.
+    """Create an empty store with which a peer rejoins its cluster. Return the cluster ID, and the path to which an old
+    store was moved, if any.
 
-    Raises InitError, StoreError: nothing was changed.
+    A store that has been used is moved only with `replace`. Raises InitError or StoreError if a check fails; nothing is
+    changed then.
     """
     settings = configured.settings
     running = stored_peer.in_use(settings.data_dir)
@@ -63,14 +65,16 @@ def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path 
     if empty is not None and all(getattr(empty, name) == value for name, value in wanted.items()):
         return wanted["cluster_id"], None  # this command was interrupted after its last step
     aside = _move_aside(settings) if configured.has_store else None
-    # An observer has made no promises, and needs no recovery.
+    # No quorum has relied on an observer, so it needs no recovery.
     recovering = not settings.observer
     initialise(settings.data_dir, peer=settings.name, observer=settings.observer, recovering=recovering, **wanted)
     return wanted["cluster_id"], aside
 
 
 def _empty_store(configured: Configured) -> Identity | None:
-    """The identity of a store as this command makes it, which was never started; None: there is no such store."""
+    """Return the identity of the peer's store if it is as `rejoin` creates it and was never started. Otherwise return
+    None.
+    """
     if not configured.has_store:
         return None
     try:
@@ -101,7 +105,9 @@ async def _ask(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status 
 
 
 def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryError]) -> Status:
-    """The latest status among those that answer."""
+    """Return the most up-to-date status among the peers' responses. Raises InitError if there is none, or if they come
+    from several clusters.
+    """
     received = [answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)]
     if not received:
         why = "; ".join(answer.message for answer in answers.values() if isinstance(answer, errors.RegistryError))
@@ -115,7 +121,7 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
         raise InitError(
             f"peers of several clusters answer ({', '.join(clusters)}): correct api.peers in {settings.name}"
         )
-    # A voter that was cut off may not know the latest changes of the voters.
+    # A partitioned voter may not know the latest changes of the voters.
     return max(received, key=lambda status: (status["epoch"], status["voters"]["generation"], status["commit"]))
 
 
@@ -143,7 +149,9 @@ def _check(configured: Configured, status: Status) -> None:
 
 
 def _check_led(configured: Configured, answers: dict[str, Status | errors.RegistryError]) -> None:
-    """A new store has no vote before it has caught up, and the old one may be needed for a majority."""
+    """Refuse to replace an intact store while the cluster has no leader. A new store can't vote before it has caught
+    up, and the old store may be needed for a majority.
+    """
     if any(not isinstance(answer, errors.RegistryError) and answer.get("leader") for answer in answers.values()):
         return
     if stored_peer.is_sound(configured.settings):

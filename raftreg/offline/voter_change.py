@@ -41,7 +41,7 @@ class Origin:
 
     @classmethod
     def parse(cls, text: str) -> Origin:
-        """The inverse of `str`. Raises InitError."""
+        """Parse an `--after` argument of the form CLUSTER/EPOCH/GENERATION/PEER,PEER. Raises InitError."""
         parts = text.split("/")
         if len(parts) == 4 and all(part.isascii() and part.isdecimal() for part in parts[1:3]) and parts[3]:
             return cls(parts[0], int(parts[1]), int(parts[2]), tuple(sorted(parts[3].split(","))))
@@ -50,11 +50,11 @@ class Origin:
 
 @dataclass(frozen=True)
 class Change:
-    """A change from `origin` to `peers`, as far as it concerns `directory`. `origin` None: only addresses change.
+    """The plan of an offline voter change from `origin` to `peers`, for the peers in `directory`.
 
-    `stored` are the peers with a store here, `empty` those without. `given` is true when the command named the origin.
-    `copies` have the store that `raftreg init` made, which was never started: the peer itself runs elsewhere. Those of
-    added voters are made anew.
+    If `origin` is None, only addresses change. `given` is true if the command named the origin. `stored` are the peers
+    with a store here, and `empty` those without. `copies` have the never-started store from `raftreg init`, because the
+    peer itself runs elsewhere; for an added voter that store is replaced.
     """
 
     directory: Path
@@ -67,7 +67,7 @@ class Change:
 
     @property
     def local(self) -> list[PeerConfig]:
-        """Configurations of the peers whose directories are here."""
+        """The configurations of the peers in this directory, without the never-started `copies`."""
         return [*(peer.settings for peer in self.stored), *(one.settings for one in self.empty)]
 
     @property
@@ -95,12 +95,12 @@ class Change:
         return new_voters_recover(kept=len(self.kept), voters=len(self.names))
 
     def is_due(self, peer: StoredPeer) -> bool:
-        """Whether this store still has the previous voter set."""
+        """Return whether a peer remains a voter and its store still has the previous voter set."""
         return self.origin is not None and _origin_of(peer.identity) == self.origin and peer.identity.peer in self.names
 
 
 def new_voters_recover(*, kept: int, voters: int) -> bool:
-    """Whether new voters start as recovering, so that they are not part of a quorum until they have caught up.
+    """Return whether added voters start as recovering, so that they are not part of a quorum until they have caught up.
 
     Where the kept ones are not a majority of the new set, no leader could be elected that way. Then the new voters vote
     at once, under the rule of `raftreg.raft.voter_set`.
@@ -109,7 +109,9 @@ def new_voters_recover(*, kept: int, voters: int) -> bool:
 
 
 def plan(directory: Path, peers: Sequence[PlannedPeer], origin: Origin | None) -> Change:
-    """Compare the peers in `directory` with the wanted set. Raises InitError, StoreError, ConfigError."""
+    """Plan and validate the change of the stopped peers in `directory` to the voter set `peers`. Raises InitError,
+    StoreError, ConfigError.
+    """
     cluster_init.check_plan(Plan(peers))
     found = stored_peer.below(directory)
     for one in found:
@@ -127,7 +129,7 @@ def plan(directory: Path, peers: Sequence[PlannedPeer], origin: Origin | None) -
 
 
 def is_unused(peer: StoredPeer) -> bool:
-    """Whether this is the store of `raftreg init`, and was never started."""
+    """Return whether a peer's store is still as `raftreg init` created it, and was never started."""
     return peer.last == (0, 0) and (peer.identity.epoch, peer.identity.membership_generation) == (1, 1)
 
 
@@ -136,13 +138,13 @@ def _origin_of(identity: Identity) -> Origin:
 
 
 def _origin_before(identity: Identity) -> Origin:
-    """The origin of the change that a store has been through."""
+    """Return the voter set that a store had before its last offline change."""
     generation = identity.membership_generation - 1
     return Origin(identity.cluster_id, identity.epoch, generation, identity.previous_peers)
 
 
 def _present(stored: list[StoredPeer], names: tuple[str, ...]) -> list[StoredPeer]:
-    """The stores of present and wanted voters, without those that earlier changes have removed."""
+    """Return the stores of current and wanted voters, leaving out peers that earlier changes have removed."""
     if not stored:
         return []
     newest = max((peer.identity for peer in stored), key=lambda one: (one.epoch, one.membership_generation))
@@ -150,10 +152,12 @@ def _present(stored: list[StoredPeer], names: tuple[str, ...]) -> list[StoredPee
 
 
 def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -> Origin | None:
-    """The origin of all stores in the directory. Raises InitError when they differ."""
+    """Return the voter set from which all these stores start the change, or None if it need not change. Raises
+    InitError if the stores disagree.
+    """
     names = tuple(sorted(peer.name for peer in peers))
     wanted = {peer.name: (peer.raft, peer.api) for peer in peers}
-    # Generations whose log has other addresses: these count more than configured ones, up to the next generation.
+    # Generations whose log records different addresses. Those override the configuration until the next generation.
     moved = {
         peer.identity.membership_generation
         for peer in stored
@@ -178,7 +182,7 @@ def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -
 
 
 def _check(change: Change) -> None:
-    """Raises InitError for a change that would not be safe, or could not be completed."""
+    """Validate a voter change, and raise InitError if it would be unsafe or could not be completed."""
     if not change.given and not change.stored and change.copies:
         names = ", ".join(peer.identity.peer for peer in change.copies)
         raise InitError(
@@ -210,7 +214,9 @@ def _check(change: Change) -> None:
 
 
 def _check_votes(change: Change) -> None:
-    """New voters have no vote before they have caught up, so a majority of the new set must be there without them."""
+    """Refuse a change if lost voters leave too few to elect a leader. Added voters can't vote before they have caught
+    up, so the remaining voters must be a majority of the new set.
+    """
     here = [settings.name for settings in change.local if settings.name in change.kept]
     lost = ", ".join(name for name in change.kept if name not in here)
     # On a machine with a single peer, the others are on theirs. --after is for further machines.
@@ -255,7 +261,7 @@ def _check_stored(change: Change, peer: StoredPeer) -> None:
 
 
 def refuse_answering(change: Change) -> None:
-    """Raises InitError when a program answers at an old or new address: all peers must be stopped."""
+    """Check that all peers are stopped: raise InitError if a program listens at an old or new address."""
     addresses = [address for peer in change.peers for address in (peer.raft, peer.api)]
     for settings in change.local:
         addresses += addresses_of(settings)
@@ -268,12 +274,13 @@ def refuse_answering(change: Change) -> None:
 
 
 def addresses_of(settings: PeerConfig) -> list[str]:
-    """The Raft and API addresses of all peers in a configuration."""
+    """Return the Raft and API addresses of all peers in a configuration, as HOST:PORT."""
     return [*settings.raft_peers.values(), *(url.split("://")[-1].rstrip("/") for url in settings.api_peers.values())]
 
 
 def carry_out(change: Change) -> list[str]:
-    """Complete the change in this directory; returns the names of the peers whose directories were made.
+    """Apply a voter change to the peers in its directory. Return the names of the added peers whose directories were
+    created or renewed.
 
     New stores are made first: while an old store is unchanged, running it again finds what is missing.
     """
@@ -295,7 +302,9 @@ def carry_out(change: Change) -> list[str]:
 
 
 def _make_anew(change: Change) -> list[str]:
-    """Replace never-started stores of added voters: they are of a set in which the voters were before."""
+    """Replace the never-started stores of added voters, which belong to an earlier voter set. Return the voters'
+    names.
+    """
     added = {peer.name for peer in change.added}
     outdated = [peer for peer in change.copies if peer.identity.peer in added] if _is_due(change) else []
     for peer in outdated:
@@ -320,7 +329,7 @@ def _make_added(change: Change) -> list[str]:
 
 
 def has_authority(directory: Path) -> bool:
-    """Whether the directory has the key to issue certificates."""
+    """Return whether a directory has the certificate authority's private key."""
     return (directory / "ca.key").is_file()
 
 
@@ -340,7 +349,9 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
 
 
 def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...] = ()) -> None:
-    """Bring the store of a stopped peer to the next generation, in one transaction."""
+    """Set the voters in a stopped peer's store to `names`, and begin the next membership generation, in one
+    transaction.
+    """
     identity = present_identity(owner)
     names = tuple(sorted(names))
     members = Members(owner, Journal(owner)).effect
@@ -355,7 +366,7 @@ def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...
             first_disks=first_disks,
         )
     )
-    # The new voters are other machines than earlier ones of their names.
+    # An added voter may reuse the name of a removed machine, and must not count as removed.
     removed = members.removed_with(gone)
     owner.put_removed({name: last for name, last in removed.items() if name in members.voters or name not in names})
     owner.put_positions(positions)

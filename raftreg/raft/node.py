@@ -545,7 +545,7 @@ class RaftNode:
             self.positions.acknowledged(peer, message[TERM], message["next_node_idx"] - 1)
 
     def _counts(self, peer: str) -> bool:
-        """Return whether the votes and acknowledgements of a peer count towards a quorum."""
+        """Return whether a peer is a current voter, whose votes and acknowledgements can count towards a quorum."""
         return self.status.is_voter(peer)
 
     # -- recovery and positions -----------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from pathlib import Path
 from raftreg.storage.durable import built, sync_directory
 
 CLAIM_FILE = ".join"
-"""The file that a joining machine keeps in its new directory; see `raftreg.credentials.invitations`."""
+"""The file with the secret that binds a join token to this directory; see `raftreg.credentials.invitations`."""
 _UNFINISHED = ".unfinished"
 # The entries that ext4, ZFS, NFS servers and macOS create on an empty disk.
 _OF_FILE_SYSTEM = {"lost+found", ".zfs", ".snapshot", ".snapshots", ".fseventsd", ".Spotlight-V100", ".DS_Store"}

@@ -5,5 +5,5 @@
 - Batches and pages follow the throughput (`batch_size`), and are compressed (`compression`).
 - Image data keep the link's queue short, so that metadata don't wait in it (`pacing`).
 - Slow or failing DNS stops no connection to a known host (`resolver`). `outgoing` opens all connections.
-- Links between peers return soon after a break (`sockets`).
+- Links between peers reconnect soon after a break (`sockets`).
 """

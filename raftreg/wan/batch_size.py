@@ -3,12 +3,16 @@
 from raftreg.wan.paths import Paths
 
 TARGET_S = 4.0
-"""How long one request should take. On a long path it may take a stall timeout, or round trips would dominate."""
+"""The target duration of one request. On a high-latency path the target is the stall timeout instead, since round trips
+would otherwise dominate.
+"""
 _GROWTH_MAX = 4
 
 
 class BatchSize:
-    """The number of `rows` for the next request. It begins at `most`, so that a fast link loses no time."""
+    """Adapts `rows`, the batch size of the next request, to the throughput. It starts at the maximum `most`, so that a
+    fast link loses no time.
+    """
 
     def __init__(self, most: int, paths: Paths) -> None:
         self._most = most

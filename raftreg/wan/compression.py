@@ -4,7 +4,7 @@ import zstandard
 
 ENCODING = "zstd"
 WORTHWHILE_BYTES = 2048
-"""Smaller data fill two packets at most, and are sent as they are."""
+"""The smallest size worth compressing. Smaller data fill at most two packets."""
 # Metadata gain little from higher levels, and this one takes about 2 ms for a mebibyte.
 _LEVEL = 1
 
@@ -14,7 +14,7 @@ class TooLarge(ValueError):
 
 
 def compress(data: bytes) -> bytes:
-    """Return one frame that states its unpacked size."""
+    """Compress data into one Zstandard frame that states its uncompressed size."""
     return zstandard.compress(data, _LEVEL)
 
 

@@ -23,9 +23,10 @@ from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
 from raftreg.wan.paths import STALL_MAX_S, Path, Paths
 
-# How long a connection attempt goes on after its request has left, and how long its connection then waits for one.
+# How long a connection attempt, or its finished connection, is kept after its request has given up.
 _SPARE_MAX_S = STALL_MAX_S
-# While connecting, so that the request's own timeout learns the round trip before it expires.
+# The interval of measurements while connecting, so that the request's own timeout learns the round trip before it
+# expires.
 _MEASURE_EVERY_S = 0.1
 # One for TCP, and one for TLS.
 _HANDSHAKE_ROUND_TRIPS = 2
@@ -75,7 +76,7 @@ class _Dial:
 
     @staticmethod
     def create_socket(address: aiohttp.AddrInfoType) -> socket.socket:
-        """Create a socket for the dial of the calling task."""
+        """Create a socket, and register it with the connection attempt that runs in the calling task."""
         dial = _DIAL.get()
         if dial._resolved_at is None:
             dial._resolved_at = dial._loop.time()
@@ -157,7 +158,9 @@ class Connector(HttpConnector):
             raise
 
     async def _race_with_spare(self, key: object, dial: _Dial) -> ResponseHandler:
-        """Return the first connection. The spare alone is not enough: it may date from a partition."""
+        """Return the connection of whichever attempt finishes first: `dial`, or a successful earlier attempt (the
+        spare). The spare alone is not enough, since it may date from a partition.
+        """
         if (spare := self._spares.get(key)) is not None:
             await asyncio.wait([dial.task, spare.task], return_when=asyncio.FIRST_COMPLETED)
             if (protocol := self._take_spare(key)) is not None:
@@ -195,7 +198,8 @@ class StaleConnection(aiohttp.ClientConnectionError):
 
 
 class RequestTimeout:
-    """Raises TimeoutError when the request in its block has moved no data for `idle_s` and for the path's `stall_s`.
+    """An idle timeout for one HTTP request. It raises TimeoutError when no data have moved for `idle_s`, or for the
+    path's `stall_s` if that is longer.
 
     The request must use a `Connector`. The block may be entered again, to read more of the response; each time it ends
     after `total_s` in any case. Requests that wait for each other at the server set `shares_progress`. A caller that
@@ -300,7 +304,9 @@ class RequestTimeout:
         return self.path.shared_progress if self._shares_progress else self.progress
 
     def _is_unacknowledged(self) -> bool:
-        """Whether the other host has acknowledged no packet for most of the request's time."""
+        """Return whether packets are outstanding and the other host has acknowledged none for most of the request's
+        time.
+        """
         info = self._info
         return info is not None and info.unacked_segments > 0 and info.last_ack_ms_ago / 1000 > 0.9 * self.elapsed_s
 

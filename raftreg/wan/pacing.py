@@ -1,4 +1,4 @@
-"""Makes image data yield to metadata, by keeping the link's queue short.
+"""Limits the sending rate of image data to keep the link's queue short, so that metadata are not delayed.
 
 TCP sends until the buffer before the slowest link overflows. That buffer can hold seconds of data, and heartbeats wait
 in it too. The sender sees this delay in its own round trip, whether the queue is at its uplink or at the receiver's

@@ -10,11 +10,11 @@ import math
 from raftreg.wan import tcp
 
 STALL_ROUND_TRIPS = 6
-"""Silence for so many round trips is a stall. TCP retransmits a lost packet twice in this time."""
+"""The number of round trips of silence that count as a stall. TCP retransmits a lost packet twice in this time."""
 STALL_MAX_S = 20.0
 """The longest stall timeout: that of a round trip of 1.5 s with a queue of about 2 s."""
 STALLS_PER_DEADLINE = 3
-"""Stalls that fit into the deadline of work that retries: one for each voter of a usual registry."""
+"""The number of stall timeouts that fit into the deadline of work that retries: one per voter of a usual registry."""
 # The weight of a longer round trip. A single slow response is mostly a busy peer or a lost packet.
 _RISE = 0.25
 

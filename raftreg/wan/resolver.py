@@ -23,9 +23,13 @@ from raftreg.service.causes import cause_of
 FRESH_WAIT_S = 0.25
 """How long a lookup may delay a connection to a known host. It leaves most of the shortest timeout, 0.8 s."""
 SLOW_S = 3.0
-"""A longer lookup is reported. A satellite link needs less, and a dead name server costs 5 s by default."""
+"""The duration above which a DNS lookup is reported as slow. A satellite link needs less, and a dead name server costs
+5 s by default.
+"""
 RECHECK_S = 5.0
-"""How often the status may repeat a bad lookup. Without that, lasting connections would hide that DNS has recovered."""
+"""The shortest interval at which a status check repeats a slow or failed lookup. Without that, long-lived connections
+would hide that DNS has recovered.
+"""
 REPORT_MAX_S = 120.0
 """How long a lookup's result is reported. It spans two scrapes of Prometheus, and is too short to raise the alert."""
 # A lookup ends within this time if only the last of three name servers responds.
@@ -42,7 +46,7 @@ class TooManyLookups(OSError):
 
 @dataclass(frozen=True, slots=True)
 class _Result:
-    """How a lookup has ended."""
+    """The outcome and duration of a finished DNS lookup."""
 
     ended_at: float = -math.inf
     duration_s: float = 0.0
@@ -68,7 +72,7 @@ class _Lookup:
 
 @dataclass(slots=True)
 class _Name:
-    """What is known about one host name. `addresses` are those of its last successful lookup."""
+    """The cached addresses and lookup state of one host name. `addresses` come from its last successful lookup."""
 
     host: str
     used_at: float = -math.inf
@@ -252,7 +256,7 @@ class Resolver:
 
 
 def _system_addresses(host: str, flags: int) -> tuple[str, ...]:
-    """Ask the system's resolver, and block until it responds. A link-local IPv6 address ends with its `%scope`."""
+    """Return a host's IP addresses from a blocking system lookup. A link-local IPv6 address ends with its `%scope`."""
     getaddrinfo = unpatched.original("socket", "getaddrinfo")
     addresses = []
     for family, _, _, _, address in getaddrinfo(host, 0, socket.AF_UNSPEC, socket.SOCK_STREAM, 0, flags):

@@ -1,4 +1,4 @@
-"""Opens a TCP connection soon after a broken path returns.
+"""Opens TCP connections with frequent new attempts, so that they succeed soon after a network outage ends.
 
 The kernel repeats a lost SYN after 1, 3 and 7 s, and a cluster without links has no leader for that long.
 """

@@ -120,7 +120,9 @@ class Directory(Files):
         wanted = {file.serial: file.name for file in listed}
         held = {found[0] for found in entries}.intersection(wanted.values())
         for found in entries:
-            name = wanted.get(int(found[1]))
-            if int(found[1]) <= added and (name is None or (name in held and not found[0].startswith(name))):
+            serial = int(found[1])
+            name = wanted.get(serial)
+            is_obsolete = name is None or (name in held and not found[0].startswith(name))
+            if serial <= added and is_obsolete:
                 (self.path / found[0]).unlink(missing_ok=True)
         return {serial for serial, name in wanted.items() if name in held}

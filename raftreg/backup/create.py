@@ -114,7 +114,8 @@ def create_at(
     partial = partial_of(file)
     if file.exists():
         if partial.exists() and partial.samefile(file):
-            on_complete(label := read_label(file))
+            label = read_label(file)
+            on_complete(label)
             partial.unlink()  # the last step of an earlier, interrupted run
             return label
         raise BackupError(f"{file} exists already; a backup is never overwritten. Choose another name")
@@ -129,11 +130,12 @@ def create_at(
             with opened_at(data_dir, name, limits.map_size_bytes) as store:
                 label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
                 needed = _archive_files(store)
-                room.expect(
-                    store.used_bytes() // _SHRINKS_AT_LEAST + sum(needed[one] for one in needed.keys() - present)
-                )
+                state_bytes = store.used_bytes() // _SHRINKS_AT_LEAST
+                archive_bytes = sum(needed[one] for one in needed.keys() - present)
+                room.expect(state_bytes + archive_bytes)
                 _write(output, writer, store, label, room, watch, progress)
-            start, source = output.tell(), Directory(data_dir)
+            start = output.tell()
+            source = Directory(data_dir)
             names = _watched(sorted({*needed, *source.names()}), watch, progress)  # the log may need more files
             if folder is None:
                 saved = _write_archive(writer, names, source, room)

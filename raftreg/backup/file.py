@@ -159,7 +159,7 @@ def _read_archived(path: Path, file: BinaryIO, label: Label) -> tuple[str, bytes
     name_bytes, size, crc = _ARCHIVED.unpack(file.read(_ARCHIVED.size))
     name = file.read(name_bytes).decode(errors="replace")
     data = file.read(min(size, 2 * BYTES_MAX))
-    fits = is_name(name) and not size if label.archive_beside else matches(name, data)
+    fits = (is_name(name) and not size) if label.archive_beside else matches(name, data)
     if zlib.crc32(name.encode()) != crc or not fits:
         raise BackupError(f"{path} is damaged in its archive, before byte {file.tell()}; take another backup")
     return name, data

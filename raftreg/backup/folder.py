@@ -76,7 +76,8 @@ class Folder:
         Return False if there is no intact copy anywhere. Call `sync` later. Raises BackupError.
         """
         path = self._files.path / name
-        if (name in self._trusted and path.exists() and path.stat().st_size == size) or _sound(self._files, name):
+        is_trusted = name in self._trusted and path.exists() and path.stat().st_size == size
+        if is_trusted or _sound(self._files, name):
             return True
         data = None
         for other in self._others:
@@ -86,7 +87,8 @@ class Folder:
                     path.hardlink_to(other.path / name)
                     return True
                 break
-        if not (data := data or _sound(source, name)):
+        data = data or _sound(source, name)
+        if not data:
             return False
         expect_room(len(data))
         self._files.write(name, data)

@@ -56,7 +56,8 @@ def has_recent(statuses: Iterable[Mapping[str, Any]]) -> bool | None:
         if (age := status.get("backup_age_s")) is not None and age <= RECENT_DAYS * 86_400:
             return True
         voters.update(status["voters"]["names"])
-        is_starting = (schedule := status["backup"]) and not (schedule["last"] or schedule["trouble"])
+        schedule = status["backup"]
+        is_starting = schedule and not (schedule["last"] or schedule["trouble"])
         if "backup_age_s" in status and not is_starting:
             without.add(status["name"])
     return False if voters and voters <= without else None

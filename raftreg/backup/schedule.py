@@ -87,7 +87,8 @@ class BackupKeeper:
 
     async def _once(self) -> float:
         """Make a backup if one is due, and return the seconds until the next check."""
-        self._running, self._started = True, time.monotonic()
+        self._running = True
+        self._started = time.monotonic()
         try:
             return await self._run_process()
         except (OSError, ValueError, TimeoutError) as error:

@@ -128,7 +128,8 @@ class VoterLinks:
             except ssl.SSLError as error:
                 self._note(voter, cause_of(error))
             except (OSError, TimeoutError) as error:
-                timeouts += isinstance(error, TimeoutError)
+                if isinstance(error, TimeoutError):
+                    timeouts += 1
                 cause = shared_resolver().explain(split_address(address)[0], error)
                 logger.info("no link to %s at %s: %s", voter, address, cause)
             except Exception:

@@ -291,14 +291,14 @@ class PeerLinks:
         stall_s = 0.0
         for address in itertools.cycle(self._peers[name].addresses):
             try:
-                async with asyncio.timeout(
-                    max(timeout_s(_DIAL_TIMEOUT_S, timeouts), stall_s) + self._raft.pace.extra_s
-                ):
+                dial_timeout_s = max(timeout_s(_DIAL_TIMEOUT_S, timeouts), stall_s) + self._raft.pace.extra_s
+                async with asyncio.timeout(dial_timeout_s):
                     link = await self._dial(name, address)
             except ssl.SSLError as error:
                 self._note(name, cause_of(error))
             except (OSError, TimeoutError) as error:
-                timeouts += isinstance(error, TimeoutError)
+                if isinstance(error, TimeoutError):
+                    timeouts += 1
                 cause = shared_resolver().explain(split_address(address)[0], error)
                 if address == self._peers[name].addresses[0]:  # the others are its former addresses
                     self._peers[name].unreachable = f"{address}: {cause}"
@@ -366,7 +366,8 @@ class PeerLinks:
             self._refused(name, link, str(answer["error"]))
             if answer.get("removed"):
                 self.removed = str(answer["error"])
-            if type(epoch := answer.get("epoch")) is int and epoch > self._raft.store.identity.epoch:
+            epoch = answer.get("epoch")
+            if type(epoch) is int and epoch > self._raft.store.identity.epoch:
                 self.newer_epoch_at = name
             return None
         if (remembered := answer.get("remembered")) is not None:
@@ -399,8 +400,10 @@ class PeerLinks:
         if link.peer is None:
             if message.get("type") == QUESTION and self._standing and (name := link.certified_name()):
                 reply(link, self._standing(name))
+            elif message.get("type") == PULSE:
+                self._accept_pulse(link, message)
             else:
-                (self._accept_pulse if message.get("type") == PULSE else self._on_hello)(link, message)
+                self._on_hello(link, message)
             return
         peer = self._peers.get(link.peer)
         if peer is None or peer.inbound is not link:
@@ -428,7 +431,8 @@ class PeerLinks:
         """Handle the keepalive of a busy peer. Ignore it once the peer's Raft link has been silent for `turn_max_s`:
         that link may be broken, or the peer's event loop may hang.
         """
-        peer = self._peers.get(name := link.peer or "")
+        name = link.peer or ""
+        peer = self._peers.get(name)
         if peer is None or peer.inbound is None or message.get("type") != "busy":
             return
         if peer.up and now() - peer.inbound.heard_at < self._timing.turn_max_s:
@@ -474,7 +478,8 @@ class PeerLinks:
         self._meet(name, hello)
         self._close_older(name)
         link.accept(name, self._on_inbound, self._limits.frame_bytes_max)
-        self._peers[name].inbound, self._peers[name].level = link, _level(hello)
+        self._peers[name].inbound = link
+        self._peers[name].level = _level(hello)
         link.closed.add_done_callback(lambda _: self._inbound_closed(name, link))
         self._update(name)
 
@@ -543,7 +548,8 @@ def _is_complete(hello: Message) -> bool:
     hello.setdefault("address", "")
     names = ("term", "last_index", "last_log_term", "incarnation", "members_index")
     numbers = [_level(hello), *(hello.get(name) for name in names)]
-    numbers += recovered if isinstance(recovered, list) else []
+    if isinstance(recovered, list):
+        numbers += recovered
     return (
         isinstance(hello.get("store_id"), str)
         and isinstance(hello["address"], str)

@@ -83,7 +83,9 @@ def _check_rows(store: Store, report: Report, progress: Callable[[int, int], Non
         while not run.step(view, _STEP_ROWS, _STEP_BYTES):
             progress(run.rows, total)
         progress(total, total)
-        report.applied, report.digest = machine.applied_index(view), machine.digest(view)
+        applied = machine.applied_index(view)
+        report.digest = machine.digest(view)
+        report.applied = applied
         if not run.findings:
             machine.validate_state(view, data_keys=data_keys)
     except AssertionError as broken:

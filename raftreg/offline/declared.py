@@ -52,5 +52,10 @@ def make_store(config: PeerConfig, decision: Found | Join) -> None:
         initialise_as(config.data_dir, replace(decision.identity, initial_level=FEATURE_LEVEL))
     forget_disk_id(config.data_dir)
     forget_permit(config.data_dir)
-    did = "founded" if isinstance(decision, Found) else "rejoined" if decision.recovering else "joined"
+    if isinstance(decision, Found):
+        did = "founded"
+    elif decision.recovering:
+        did = "rejoined"
+    else:
+        did = "joined"
     logger.info("%s has %s cluster %s", config.name, did, read_identity(config.data_dir).cluster_id, extra=STATE_CHANGE)

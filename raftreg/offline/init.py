@@ -83,7 +83,8 @@ class Plan:
         """A fingerprint of the plan, by which a repeated `raftreg init` is recognized. It omits the feature level,
         whose default rises with releases.
         """
-        return hashlib.sha256((repr(self) + " declared" * self.declared).encode()).hexdigest()[:16]
+        suffix = " declared" if self.declared else ""
+        return hashlib.sha256((repr(self) + suffix).encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True)
@@ -191,7 +192,8 @@ def made_before(directory: Path, plan: Plan) -> str | None:
         found = [config.load(directory / name) for name in listeners]
         authority = certificates.load_authority(directory)
         wanted = [(voters, address, plan.declared) for address in listeners.values()]
-        if [(one.raft_peers, one.api_listen, one.declared) for one in found] == wanted and all(
+        actual = [(settings.raft_peers, settings.api_listen, settings.declared) for settings in found]
+        if actual == wanted and all(
             certificates.was_issued(authority, subject, directory / place / "tls" / "cert.pem")
             for place, subject in _subjects(plan.gateways, plan.clients).items()
         ):

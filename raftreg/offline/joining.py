@@ -138,7 +138,8 @@ class Token:
         the token can produce an invitation that decrypts.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         with tempfile.NamedTemporaryFile() as file:
             file.write(certificates.key_pem(self.key) + self.cert.public_bytes(serialization.Encoding.PEM))
             file.flush()

@@ -233,10 +233,9 @@ def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
     with stored_peer.writable(found.settings) as owner:
         waiting = list(owner.log_after(machine.applied_index(owner.view())))
         owner.delete_log(waiting[0].log_index, waiting[-1].log_index)
+        new_epochs = (owner.identity.epoch - 1, owner.identity.epoch)
         for entry in waiting:
-            epoch = next(
-                (at for at in (owner.identity.epoch - 1, owner.identity.epoch) if _begins(entry.command, at)), 0
-            )
+            epoch = next((number for number in new_epochs if _begins(entry.command, number)), 0)
             date_us = _date_us(entry.command, now_us)
             floor = id_floor if epoch == owner.identity.epoch else _floor_before(owner.identity.epoch, id_floor)
             command = begin_epoch_entry(epoch, floor, date_us) if epoch else entry.command

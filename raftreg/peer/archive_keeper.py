@@ -255,7 +255,10 @@ class ArchiveKeeper:
         self._lacking.get(file.name, set()).discard(name)
         pieces = []
         offset = 0
-        while offset < file.size and (piece := (await self._ask(name, file, offset=offset))["data"]):
+        while offset < file.size:
+            piece = (await self._ask(name, file, offset=offset))["data"]
+            if not piece:
+                break
             pieces.append(piece)
             offset += len(piece)
             await asyncio.sleep(_PIECE_PAUSE_S)

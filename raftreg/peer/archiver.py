@@ -162,7 +162,8 @@ class GuardedVoterChanges(VoterChanges):
         raft = self._raft
         for _ in range(_REMOVAL_LOOKS):
             can_give = raft.is_leader and name != raft.name and raft.is_connected(name)
-            if not can_give or not (count := await self._keeper.needed_from(name)):
+            count = await self._keeper.needed_from(name) if can_give else 0
+            if not count:
                 return await super().remove(name)
             await asyncio.sleep(_REMOVAL_LOOK_S)
         raise errors.Conflict(

@@ -56,7 +56,12 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
     while True:
         rows, after = queries.list_zones(view(), after, STEP_ROWS)
         for row in rows:
-            state = "retired" if "retired" in row else "live" if row["live"] else "away"
+            if "retired" in row:
+                state = "retired"
+            elif row["live"]:
+                state = "live"
+            else:
+                state = "away"
             found.by_state[state] += 1
             if state == "away" and len(found.away_since_us) < AWAY_NAMED_MAX:
                 found.away_since_us[row["zone"]] = row["since"]
@@ -125,7 +130,9 @@ def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> St
     """
     if queries.level(view()) < public_images.LEVEL:
         return None
-    return BaseImages(now_us(), (yield from distribution.report(view, now_us(), distribution.Query())))
+    began_us = now_us()
+    report = yield from distribution.report(view, now_us(), distribution.Query())
+    return BaseImages(began_us, report)
 
 
 class Census(Generic[Result]):

@@ -122,7 +122,8 @@ class Host(ABC):
 
         self.readers = Readers(store.env, limits.snapshot_reader_max_s)
         network = LinkNetwork(limits)
-        self.raft = (ObserverNode if store.identity.observer else RaftNode)(
+        node_class = ObserverNode if store.identity.observer else RaftNode
+        self.raft = node_class(
             store,
             apply=self._apply,
             applied_index=machine.applied_index,

@@ -163,7 +163,9 @@ class LeaseKeeper:
         now = self._clock()
         found: dict[str, int | None] = {}
         for zone in self.zones.rows().values():
-            for gateway in zone["gateways"] if zone["live"] else ():
+            if not zone["live"]:
+                continue
+            for gateway in zone["gateways"]:
                 heard = self._gateways.get(gateway)
                 if heard is not None and now - heard.at <= self._lease_s:
                     found[gateway] = heard.level

@@ -152,9 +152,8 @@ class Proposer:
         deadline = self._clock() + deadline_s
         self._commands_waiting += len(commands)
         try:
-            return await self._propose(
-                commands, deadline, min(deadline, self._leadership.patience() if patience is None else patience)
-            )
+            leader_deadline = self._leadership.patience() if patience is None else patience
+            return await self._propose(commands, deadline, min(deadline, leader_deadline))
         finally:
             self._commands_waiting -= len(commands)
 

@@ -20,7 +20,7 @@ def reaches_majority(raft: RaftNode) -> bool:
 def why_no_leader(raft: RaftNode) -> str:
     """Return a message on what keeps the voters from electing a leader, as far as this peer knows."""
     voters = raft.status.voters
-    (away, recovering) = _unable(raft)
+    away, recovering = _unable(raft)
     needed = len(voters) // 2 + 1
     able = len(voters) - len(away) - len(recovering)
     if not recovering or able >= needed:

@@ -122,7 +122,8 @@ class TickLoop:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        self._due, loop = False, self._loop
+        self._due = False
+        loop = self._loop
         if loop is None:
             return
         if self._early_timer is not None:
@@ -167,7 +168,9 @@ class TickLoop:
         if at - self._timer_at > _BLOCKED_MIN_S:
             return  # postponing an overdue timer would hide that the loop was blocked
         until = max(self._period_ends_at, at + self._rest_s())
-        if until > self._timer_at if may_begin else until < self._timer_at - self._tick_s / 2:
+        postpones = may_begin and until > self._timer_at
+        brings_forward = not may_begin and until < self._timer_at - self._tick_s / 2
+        if postpones or brings_forward:
             self._set_timer(self._loop, until)
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop, at: float) -> None:

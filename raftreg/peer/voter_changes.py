@@ -281,7 +281,9 @@ class VoterChanges:
             raise errors.Unavailable(refusal)
 
     def _leadership_changed(self, leading: bool) -> None:
-        for done in () if leading else self._waiting:
+        if leading:
+            return
+        for done in self._waiting:
             if not done.done():
                 done.set_exception(errors.OutcomeUnknown("leadership was lost during the change; repeat the command"))
 

@@ -74,7 +74,8 @@ class ZoneTable:
         self._rows[name] = zone
         if old is None or (old["version"] != zone["version"] and _entry(old) != _entry(zone)):
             self._sum += _hash(zone) - (0 if old is None else _hash(old))
-            self._entries[name], self._compressed = wire.pack(_entry(zone) | {"version": zone["version"]}), None
+            self._entries[name] = wire.pack(_entry(zone) | {"version": zone["version"]})
+            self._compressed = None
 
 
 def _entry(zone: Zone) -> dict[str, object]:

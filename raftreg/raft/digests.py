@@ -285,7 +285,8 @@ class Digests:
             return
         if (message["index"], message["version"]) != (checkpoint.index, self.version):
             return
-        (checkpoint.counting if self._counts(peer) else checkpoint.others)[peer] = message["digest"]
+        replies = checkpoint.counting if self._counts(peer) else checkpoint.others
+        replies[peer] = message["digest"]
         self._examine(checkpoint)
 
     def _counts(self, peer: str) -> bool:
@@ -318,8 +319,8 @@ class Digests:
             )
             self._mailbox.say(peer, verdict)
         self._compare(checkpoint.index, checkpoint.counting)
-        if checkpoint.deviating:
-            self.mismatches += self._status.name not in checkpoint.deviating
+        if checkpoint.deviating and self._status.name not in checkpoint.deviating:
+            self.mismatches += 1  # `_compare` counts a mismatch of this peer itself
 
     def _on_verdict(self, peer: str, message: DigestVerdict) -> None:
         """Compare this peer's digest with the voters' digests that the leader has collected."""
@@ -346,7 +347,8 @@ class Digests:
             )
         elif own is not None:
             self._damage.clear_alarm(_ALARM)
-            self.compared_index, self._compared_at = max(index, self.compared_index), now()
+            self.compared_index = max(index, self.compared_index)
+            self._compared_at = now()
 
     # -- status ---------------------------------------------------------------------------------------------------
 

@@ -263,7 +263,8 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def keep_pace(self, pace: Pace) -> None:
         """Copy the current election and leader timeouts from `pace` into pysyncobj's configuration."""
-        self.conf.raftMinTimeout, self.conf.raftMaxTimeout = pace.election_min_s, pace.election_max_s
+        self.conf.raftMinTimeout = pace.election_min_s
+        self.conf.raftMaxTimeout = pace.election_max_s
         self.conf.leaderFallbackTimeout = pace.leader_fallback_s
 
     # -- term, role and log ---------------------------------------------------------------------------------------

@@ -57,7 +57,8 @@ class MembershipChanges:
         """Append the entry of a requested change, or refuse the request."""
         if self._wanted is None:
             return
-        (wanted, done), self._wanted = self._wanted, None
+        wanted, done = self._wanted
+        self._wanted = None
         refusal = self.objection(wanted)
         if refusal is None:
             self._queued = True

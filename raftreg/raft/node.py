@@ -211,7 +211,9 @@ class RaftNode:
     def role(self) -> str:
         if self.recovering:
             return "recovering"
-        return "leader" if self.is_leader else "follower" if self.leader is not None else "candidate"
+        if self.is_leader:
+            return "leader"
+        return "follower" if self.leader is not None else "candidate"
 
     @property
     def others(self) -> tuple[str, ...]:
@@ -415,7 +417,8 @@ class RaftNode:
         self.journal.flush()
         self.store.commit()
         self._term_on_disk = self.term
-        self._applied_on_disk, self._committed_at = self.applied, now()
+        self._applied_on_disk = self.applied
+        self._committed_at = now()
         self.pace.committed(self._committed_at - started)
         for listener in self._commit_listeners:
             listener(self._committed_at - started)

@@ -31,7 +31,8 @@ class PaceReports:
         """
         much_slower = self._pace.slowest_s > 2 * self._told_s + _SLOWER_MIN_S
         if much_slower or now() - self._told_at >= _PERIOD_S:
-            self._told_at, self._told_s = now(), self._pace.slowest_s
+            self._told_at = now()
+            self._told_s = self._pace.slowest_s
             for voter in self._status.connected:
                 self.tell(voter)
 
@@ -51,5 +52,6 @@ class PaceReports:
         self._pace.heard(peer, message["slowest_s"])
         self._status.core.keep_pace(self._pace)
         self._status.note_recovery(peer, message["recovering"])
-        if isinstance(share := message.get("blocked_share"), float):
+        share = message.get("blocked_share")
+        if isinstance(share, float):
             self._slowness.record_report(peer, Report(share, bool(message.get("has_resigned"))))

@@ -120,7 +120,8 @@ class Scrubber:
         self._findings = self._pass.findings
         self._drop()
         self._fast = False
-        self.finished, self._finished_at = self.begun, now()
+        self.finished = self.begun
+        self._finished_at = now()
         self._step_at = now() + self._timing.scrub_pass_s
 
     def status(self) -> dict[str, Any]:

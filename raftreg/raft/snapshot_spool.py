@@ -71,7 +71,8 @@ class Spool:
             first = read_chunk(file)
         assert first is not None
         content = Content(first)
-        self.index, self.snapshot_id = content.index, content.snapshot_id
+        self.index = content.index
+        self.snapshot_id = content.snapshot_id
 
     def remove(self) -> None:
         if self.copy is not None:
@@ -258,7 +259,9 @@ class SpoolKeeper:
             self._copied(spool)
 
     def _copied(self, spool: Spool) -> None:
-        spool.copy, spool.complete, spool.used_at = None, True, now()
+        spool.copy = None
+        spool.complete = True
+        spool.used_at = now()
         self.trouble = None
         logger.info("copied a snapshot of index %d in %.1f s", spool.index, now() - spool.since)
 

@@ -148,12 +148,16 @@ class Status:
         core = self.core
         self._leader_heard_at = min(now(), self._leader_heard_at + seconds)
         core.set_election_deadline(min(core.election_deadline + seconds, now() + self._pace.election_max_s))
-        for voter in self.others if self.is_leader else ():
-            core.set_heard_from(voter, min(now(), core.heard_from(voter) + seconds))
+        if self.is_leader:
+            for voter in self.others:
+                core.set_heard_from(voter, min(now(), core.heard_from(voter) + seconds))
 
     def note_recovery(self, voter: str, recovering: bool) -> None:
         """Record a connected voter's report of whether it is recovering."""
-        (self._said_to_recover.add if recovering else self._said_to_recover.discard)(voter)
+        if recovering:
+            self._said_to_recover.add(voter)
+        else:
+            self._said_to_recover.discard(voter)
 
     def begin_recovery(self) -> None:
         """Mark this voter as recovering, so that it neither votes nor stands for election. The mark is durable with the

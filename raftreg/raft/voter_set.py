@@ -64,8 +64,11 @@ class VoterSet:
         self._previous = frozenset(store.identity.previous_peers)
         self._met: dict[str, Standing] = {}
         remembered = store.voters_met()
-        # Without a previous set, Raft's own rule is enough.
-        self.floor = Standing(*remembered) if remembered else None if self._previous else Standing(0, 0, 0)
+        self.floor: Standing | None = None
+        if remembered:
+            self.floor = Standing(*remembered)
+        elif not self._previous:
+            self.floor = Standing(0, 0, 0)  # without a previous set, Raft's own rule is enough
         self._settle_if_met()
 
     @property

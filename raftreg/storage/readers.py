@@ -43,7 +43,8 @@ class Readers:
             for (process, _, _), since in self._since.items()
             if now - since > self._reader_max_s + _OVERDUE_S and int(process) != os.getpid()
         }
-        self.trouble = next(filter(None, [self._end(process, age_s) for process, age_s in overdue.items()]), None)
+        failures = [self._end(process, age_s) for process, age_s in overdue.items()]
+        self.trouble = next(filter(None, failures), None)
 
     def _open(self) -> list[_Reader]:
         rows = [line.split() for line in self._env.readers().splitlines()[1:]]

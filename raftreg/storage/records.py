@@ -61,7 +61,8 @@ def log_entry(key: bytes, stored: bytes | memoryview) -> LogEntry:
     """Decode a stored log entry and verify its checksum. Raises DamagedRecord."""
     if len(key) != _INDEX.size or len(stored) < _ENTRY.size:
         raise DamagedRecord(f"the log entry under key {bytes(key).hex()} is cut short")
-    (index,), (term, checksum) = _INDEX.unpack(key), _ENTRY.unpack_from(stored)
+    (index,) = _INDEX.unpack(key)
+    term, checksum = _ENTRY.unpack_from(stored)
     command = bytes(stored[_ENTRY.size :])
     if _entry_checksum(index, term, command) != checksum:
         raise DamagedRecord(f"log entry {index} does not match its checksum")

@@ -141,8 +141,8 @@ def _contents(pieces: Iterator[list[Row]], chunk_bytes: int) -> Iterator[tuple[i
         parts = [(piece, encoded)] if len(encoded) <= chunk_bytes else [([row], msgpack.packb([row])) for row in piece]
         for rows, part in parts:
             packed.append(part)
-            count = count + len(rows)
-            size = size + len(part)
+            count += len(rows)
+            size += len(part)
             if size >= chunk_bytes:
                 yield count, b"".join(packed)
                 packed = []
@@ -237,7 +237,8 @@ class Content:
         if len(parts) != 2 or not all(type(entry) is tuple and _kinds(entry) == [bytes, int, int] for entry in parts):
             raise Malformed("its header does not name two log entries")
         self.snapshot_id = first.snapshot_id
-        last, previous = self.entries = (LogEntry(*parts[0]), LogEntry(*parts[1]))
+        self.entries = (LogEntry(*parts[0]), LogEntry(*parts[1]))
+        last, previous = self.entries
         if last.log_index != previous.log_index + 1 or not 0 <= previous.term <= last.term:
             raise Malformed("its header does not name two successive log entries")
         self.next_sequence = 1

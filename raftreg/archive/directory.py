@@ -26,8 +26,8 @@ def matches(name: str, data: bytes) -> bool:
 
 def is_name(name: str) -> bool:
     """Return whether `name` has the form of a complete archive file's name."""
-    found = _NAME.fullmatch(name)
-    return found is not None and not found[3]
+    match = _NAME.fullmatch(name)
+    return match is not None and not match[3]
 
 
 class Files:
@@ -38,15 +38,15 @@ class Files:
 
     def _entries(self) -> list[re.Match[str]]:
         paths = self.path.iterdir() if self.path.exists() else ()
-        return [found for path in paths if (found := _NAME.fullmatch(path.name))]
+        return [match for path in paths if (match := _NAME.fullmatch(path.name))]
 
     def paths(self) -> list[Path]:
         """Return the paths of all archive files, including unfinished and corrupt ones."""
-        return [self.path / found[0] for found in self._entries()]
+        return [self.path / match[0] for match in self._entries()]
 
     def names(self) -> list[str]:
         """Return the names of the complete files, oldest first."""
-        return sorted(found[0] for found in self._entries() if not found[3])
+        return sorted(match[0] for match in self._entries() if not match[3])
 
     def write(self, name: str, data: bytes) -> None:
         """Store a file durably."""
@@ -118,11 +118,11 @@ class Directory(Files):
         self.path.mkdir(mode=0o700, exist_ok=True)  # so that an operator can restore files into it
         entries = self._entries()
         wanted = {file.serial: file.name for file in listed}
-        held = {found[0] for found in entries}.intersection(wanted.values())
-        for found in entries:
-            serial = int(found[1])
+        held = {match[0] for match in entries}.intersection(wanted.values())
+        for match in entries:
+            serial = int(match[1])
             name = wanted.get(serial)
-            is_obsolete = name is None or (name in held and not found[0].startswith(name))
+            is_obsolete = name is None or (name in held and not match[0].startswith(name))
             if serial <= added and is_obsolete:
-                (self.path / found[0]).unlink(missing_ok=True)
+                (self.path / match[0]).unlink(missing_ok=True)
         return {serial for serial, name in wanted.items() if name in held}

@@ -38,9 +38,9 @@ __all__ = ["Backup", "BackupError", "Label", "NoRoom", "NothingYet", "create", "
 _SHRINKS_AT_LEAST = 4
 # A peer writes its commit index with the next entry, or after a second without one.
 _UNTIL_COMMITTED_MAX_S = 3.0
-_LOOK_AGAIN_S = 0.1
+_POLL_PERIOD_S = 0.1
 # Bytes between two checks of the free space: far below any reserve.
-_ROOM_CHECK_BYTES = 8 * MIB
+_SPACE_CHECK_BYTES = 8 * MIB
 
 
 class NoRoom(BackupError):
@@ -90,7 +90,7 @@ def until_committed(data_dir: Path, name: str, limits: Limits) -> None:
             newest = newest or (last.log_index if last is not None else 0)
             if max(store.commit_index(), read_head(store.view()).applied) >= newest:
                 return
-        time.sleep(_LOOK_AGAIN_S)
+        time.sleep(_POLL_PERIOD_S)
 
 
 def create_at(
@@ -121,7 +121,7 @@ def create_at(
         raise BackupError(f"{file} exists already; a backup is never overwritten. Choose another name")
     if not file.parent.is_dir():
         raise BackupError(f"{file.parent} is not a directory; make it, or choose another one")
-    room = _Room(partial.parent, limits.disk_reserve_bytes)
+    space = _FreeSpace(partial.parent, limits.disk_reserve_bytes)
     present = folder.present() if folder else set()
     watch = _Watch(limits.snapshot_reader_max_s, go_on)
     try:
@@ -131,19 +131,23 @@ def create_at(
                 label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
                 needed = _archive_files(store)
                 state_bytes = store.used_bytes() // _SHRINKS_AT_LEAST
-                archive_bytes = sum(needed[one] for one in needed.keys() - present)
-                room.expect(state_bytes + archive_bytes)
-                _write(output, writer, store, label, room, watch, progress)
+                archive_bytes = sum(needed[file_name] for file_name in needed.keys() - present)
+                space.expect(state_bytes + archive_bytes)
+                _write(output, writer, store, label, space, watch, progress)
             start = output.tell()
             source = Directory(data_dir)
             names = _watched(sorted({*needed, *source.names()}), watch, progress)  # the log may need more files
             if folder is None:
-                saved = _write_archive(writer, names, source, room)
+                saved = _write_archive(writer, names, source, space)
             else:
-                saved = [one for one in names if folder.keep(one, needed.get(one), source, room.expect)]
+                saved = [
+                    file_name
+                    for file_name in names
+                    if folder.keep(file_name, needed.get(file_name), source, space.expect)
+                ]
                 folder.sync()
-                for one in saved:
-                    writer.write_archived(one, b"")
+                for file_name in saved:
+                    writer.write_archived(file_name, b"")
                 label = replace(label, archive_beside=len(saved))
             if missing := needed.keys() - saved:
                 with opened_at(data_dir, name, limits.map_size_bytes) as store:
@@ -182,7 +186,7 @@ class NothingYet(BackupError):
     """There is nothing to back up, because the peer has not applied any entry yet."""
 
 
-class _Room:
+class _FreeSpace:
     """Checks that a backup leaves `reserve` bytes free on its disk, which a peer may share."""
 
     def __init__(self, directory: Path, reserve: int) -> None:
@@ -200,10 +204,10 @@ class _Room:
             )
 
     def follow(self, written: int) -> None:
-        """Check the free space each time the total `written` has grown by `_ROOM_CHECK_BYTES`. Raises NoRoom."""
-        if written - self._checked_at >= _ROOM_CHECK_BYTES:
+        """Check the free space each time the total `written` has grown by `_SPACE_CHECK_BYTES`. Raises NoRoom."""
+        if written - self._checked_at >= _SPACE_CHECK_BYTES:
             self._checked_at = written
-            self.expect(_ROOM_CHECK_BYTES)
+            self.expect(_SPACE_CHECK_BYTES)
 
 
 class _Watch:
@@ -252,12 +256,18 @@ def _label(name: str, store: Store, now_us: int) -> Label:
 
 
 def _write(
-    file: BinaryIO, writer: BackupWriter, store: Store, label: Label, room: _Room, watch: _Watch, progress: Progress
+    file: BinaryIO,
+    writer: BackupWriter,
+    store: Store,
+    label: Label,
+    space: _FreeSpace,
+    watch: _Watch,
+    progress: Progress,
 ) -> None:
     total = store.state_rows()
 
     def after_log_chunk() -> None:
-        room.follow(file.tell())
+        space.follow(file.tell())
         watch.check()
 
     def after_chunk(rows: int) -> None:
@@ -285,7 +295,7 @@ def _watched(names: list[str], watch: _Watch, progress: Progress) -> Iterator[st
         yield name
 
 
-def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Directory, room: _Room) -> list[str]:
+def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Directory, space: _FreeSpace) -> list[str]:
     """Copy archive files into the backup, skipping missing and corrupt ones. Return the names of the copied files."""
     copied = []
     for name in names:
@@ -293,7 +303,7 @@ def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Direct
             data = directory.read(name)
         except OSError:
             continue  # a lost history is no reason to leave the live images without a backup
-        room.expect(len(data))
+        space.expect(len(data))
         writer.write_archived(name, data)
         copied.append(name)
     return copied

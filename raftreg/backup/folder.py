@@ -27,7 +27,7 @@ def _folders(*directories: Path) -> list[Files]:
     return [Files(path) for directory in dict.fromkeys(directories) for path in sorted(directory.glob("*.archive"))]
 
 
-def _sound(folder: Files, name: str) -> bytes | None:
+def _read_if_intact(folder: Files, name: str) -> bytes | None:
     try:
         return folder.read(name)
     except OSError:
@@ -41,7 +41,7 @@ def files_beside(backup: Path, progress: Progress = no_progress) -> Iterator[tup
     names = names_beside(backup)
     folders = _folders(backup.parent.resolve(), backup.resolve().parent)
     for done, name in enumerate(names, 1):
-        yield name, next((data for folder in folders if (data := _sound(folder, name))), None)
+        yield name, next((data for folder in folders if (data := _read_if_intact(folder, name))), None)
         progress(done, len(names))
 
 
@@ -77,22 +77,22 @@ class Folder:
         """
         path = self._files.path / name
         is_trusted = name in self._trusted and path.exists() and path.stat().st_size == size
-        if is_trusted or _sound(self._files, name):
+        if is_trusted or _read_if_intact(self._files, name):
             return True
         data = None
         for other in self._others:
-            if data := _sound(other, name):
+            if data := _read_if_intact(other, name):
                 with suppress(OSError):  # no hard links here, or a corrupt file is in the way
                     path.parent.mkdir(mode=0o700, exist_ok=True)
                     path.hardlink_to(other.path / name)
                     return True
                 break
-        data = data or _sound(source, name)
+        data = data or _read_if_intact(source, name)
         if not data:
             return False
         expect_room(len(data))
         self._files.write(name, data)
-        if not _sound(self._files, name):
+        if not _read_if_intact(self._files, name):
             path.unlink(missing_ok=True)
             raise Unreadable(f"{path} was not read back as it was written; check that disk")
         return True
@@ -109,7 +109,7 @@ class Folder:
         if not (paths := self._files.paths()):
             return
         named: set[str] = set()
-        doubtful_until = 0.0
+        keep_until_mtime = 0.0
         for file in [file for file in self._directory.iterdir() if file.suffix == ".backup" and file.is_file()]:
             try:
                 label = read_label(file)
@@ -117,9 +117,9 @@ class Folder:
                     named.update(names_beside(file))
             except (BackupError, OSError):
                 if file.name.startswith(f"{self._files.path.stem}-"):
-                    doubtful_until = max(doubtful_until, file.stat().st_mtime)
+                    keep_until_mtime = max(keep_until_mtime, file.stat().st_mtime)
         for path in paths:
-            if path.name not in named and path.stat().st_mtime > doubtful_until:
+            if path.name not in named and path.stat().st_mtime > keep_until_mtime:
                 path.unlink()
 
 

@@ -76,20 +76,20 @@ def expired(backups: Iterable[Kept], made: Kept, *, keep: int, keep_daily: int) 
     the newest of each of the last `keep_daily` days that have one.
     """
     newest_first = sorted({*backups, made}, key=lambda kept: kept.created_us, reverse=True)
-    of_days: dict[datetime.date, Kept] = {}
-    for one in newest_first:
-        of_days.setdefault(one.day, one)
-    stay = {made, *newest_first[:keep], *list(of_days.values())[:keep_daily]}
-    return [one for one in reversed(newest_first) if one not in stay]
+    newest_by_day: dict[datetime.date, Kept] = {}
+    for backup in newest_first:
+        newest_by_day.setdefault(backup.day, backup)
+    stay = {made, *newest_first[:keep], *list(newest_by_day.values())[:keep_daily]}
+    return [backup for backup in reversed(newest_first) if backup not in stay]
 
 
 def remove(backups: Iterable[Kept]) -> int:
     """Delete the files of these backups, and return their number. Raises OSError."""
     count = 0
-    for one in backups:
-        one.file.unlink(missing_ok=True)
+    for backup in backups:
+        backup.file.unlink(missing_ok=True)
         count += 1
-        sync_directory(one.file.parent)
+        sync_directory(backup.file.parent)
     return count
 
 

@@ -65,8 +65,8 @@ class Job:
 Tell = Callable[..., None]
 
 
-def run(job: Job, tell: Tell, go_on: Callable[[], bool], now_us: int) -> None:
-    """Make a backup if one is due, verify it, then delete expired ones. Reports progress by `tell(event, **facts)`.
+def run(job: Job, emit: Tell, go_on: Callable[[], bool], now_us: int) -> None:
+    """Make a backup if one is due, verify it, then delete expired ones. Reports progress by `emit(event, **facts)`.
 
     Raises BackupError, StoreError, OSError; then no older backup was deleted.
     """
@@ -77,43 +77,43 @@ def run(job: Job, tell: Tell, go_on: Callable[[], bool], now_us: int) -> None:
     # A backup that is dated in the future does not delay the next one.
     past = [kept for kept in before if kept.created_us <= now_us]
     if past:
-        tell("found", **_facts(past[-1]))
+        emit("found", **_facts(past[-1]))
     if past and now_us < past[-1].created_us + job.every_s * 1_000_000:
-        tell("not_due")
+        emit("not_due")
         return
     folder = Folder(directory, job.cluster_id, job.peer, past[-1] if past else None, now_us)
-    made = _make(job, directory, folder, tell, go_on, now_us)
+    made = _make(job, directory, folder, emit, go_on, now_us)
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
-    tell("removed", count=backup_retention.remove(expired))
+    emit("removed", count=backup_retention.remove(expired))
     if go_on():  # otherwise a restarted peer may be filling the folder
         folder.sweep()
 
 
-def _make(job: Job, directory: Path, folder: Folder, tell: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
+def _make(job: Job, directory: Path, folder: Folder, emit: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
     started = time.monotonic()
     file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
     data_dir = Path(job.data_dir)
     limits = Limits(**job.limits)
     until_committed(data_dir, job.peer, limits)
-    told_at = started
+    reported_at = started
 
     def progress(_done: int, _total: int) -> None:
-        nonlocal told_at
-        if time.monotonic() - told_at > limits.snapshot_reader_max_s / 4:
-            told_at = time.monotonic()
-            tell("working")
+        nonlocal reported_at
+        if time.monotonic() - reported_at > limits.snapshot_reader_max_s / 4:
+            reported_at = time.monotonic()
+            emit("working")
 
     backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, progress=progress, go_on=go_on, folder=folder)
-    tell("copied")
+    emit("copied")
     try:
         label, _ = backup.verify(file, progress)
     except BackupError as error:
         file.unlink()
         raise Unreadable(f"the backup was not read back as it was written: {error}") from error
     made = Kept(file, now_us, file.stat().st_size)
-    tell("done", **_facts(made), seconds=time.monotonic() - started)
+    emit("done", **_facts(made), seconds=time.monotonic() - started)
     if label.archive_missing:
-        tell("lacks", count=label.archive_missing)
+        emit("lacks", count=label.archive_missing)
     return made
 
 
@@ -130,7 +130,7 @@ def reason_of(error: Exception) -> str:
     return UNREADABLE if isinstance(error, Unreadable) else OTHER
 
 
-def _tell(event: str, **facts: Any) -> None:
+def _print_event(event: str, **facts: Any) -> None:
     print(json.dumps({"event": event, **facts}), flush=True)
 
 
@@ -138,11 +138,11 @@ def main(text: str) -> int:
     parent = os.getppid()
     os.nice(_NICENESS)
     try:
-        run(Job.from_json(text), _tell, lambda: os.getppid() == parent, time.time_ns() // 1000)
+        run(Job.from_json(text), _print_event, lambda: os.getppid() == parent, time.time_ns() // 1000)
     except NothingYet:
-        _tell("nothing_yet")
+        _print_event("nothing_yet")
     except (StoreError, OSError) as error:
-        _tell("failed", reason=reason_of(error), message=str(error))
+        _print_event("failed", reason=reason_of(error), message=str(error))
         return 1
     return 0
 

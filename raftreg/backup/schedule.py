@@ -78,14 +78,14 @@ class BackupKeeper:
         its partial file.
         """
         while True:
-            wait_s = await self._once() if self._applied() > 1 else _NOTHING_YET_RETRY_S
+            wait_s = await self._back_up_if_due() if self._applied() > 1 else _NOTHING_YET_RETRY_S
             await asyncio.sleep(wait_s)
 
     def _pause_s(self) -> float:
         """Return the shortest pause between two backup attempts, in seconds."""
         return min(self._limits.backup_retry_s, self._schedule.every_s)
 
-    async def _once(self) -> float:
+    async def _back_up_if_due(self) -> float:
         """Make a backup if one is due, and return the seconds until the next check."""
         self._running = True
         self._started = time.monotonic()
@@ -110,7 +110,7 @@ class BackupKeeper:
         wait_s: float | None = None
         try:
             while (event := await self._next_event(process)) is not None:
-                wait_s = self._note(event, wait_s)
+                wait_s = self._handle_event(event, wait_s)
             await process.wait()
         finally:
             await _end(process)
@@ -123,16 +123,16 @@ class BackupKeeper:
         it is silent for too long.
         """
         assert process.stdout is not None
-        patience_s = self._limits.snapshot_reader_max_s + _OVERDUE_S
+        timeout_s = self._limits.snapshot_reader_max_s + _OVERDUE_S
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 line = await process.stdout.readline()
         except TimeoutError:
-            raise TimeoutError(f"it reported nothing for {patience_s} s; does {self._job.directory} hang?") from None
+            raise TimeoutError(f"it reported nothing for {timeout_s} s; does {self._job.directory} hang?") from None
         event: dict[str, Any] | None = json.loads(line) if line else None
         return event
 
-    def _note(self, event: dict[str, Any], wait_s: float | None) -> float | None:
+    def _handle_event(self, event: dict[str, Any], wait_s: float | None) -> float | None:
         """Update the status from an event of the backup process. Return the seconds until the next check, or `wait_s`
         if the event doesn't determine them.
         """

@@ -27,10 +27,10 @@ class Addresses:
         It has their names, with =URL for those that were added or moved. After an offline change clients may not know
         the others either, so these have ~URL from this peer's configuration.
         """
-        members.on_change(self._tell_news)
-        self._tell_news()
+        members.on_change(self._update_voter_list)
+        self._update_voter_list()
 
-    def _tell_news(self) -> None:
+    def _update_voter_list(self) -> None:
         configured = self._api if self._members.began_anew else {}
         if self._members.effect.index > 0 or configured:
             voters = [item for item in sorted(self._members.effect.members.items()) if item[1].votes]

@@ -22,7 +22,7 @@ from raftreg.wan.resolver import shared_resolver
 logger = logging.getLogger(__name__)
 
 QUESTION = "founding"
-_ASK_MAX_S = 5.0  # with a TLS handshake, at a busy peer
+_QUERY_TIMEOUT_S = 5.0  # with a TLS handshake, at a busy peer
 _PAUSE_S = 0.25
 
 
@@ -55,7 +55,7 @@ class Founding:
         self.connections = connections
         self._program = program
         self._others = {other: address for other, address in sorted(peers.items()) if other != name}
-        self._told_a_founder = False
+        self._responded_to_founder = False
         self._accepted: dict[FrameProtocol, None] = {}  # ordered, so that a simulation can be repeated
         self.waits_for = "it asks the other peers"
 
@@ -67,14 +67,14 @@ class Founding:
         try:
             on_listening()
             while True:
-                self._told_a_founder = False
-                answers = await asyncio.gather(*(self._ask(*other) for other in self._others.items()))
+                self._responded_to_founder = False
+                answers = await asyncio.gather(*(self._query(*other) for other in self._others.items()))
                 by_name = dict(zip(self._others, answers, strict=True))
                 missing = None if self._permit is None or self._permit.exists() else self._permit
                 decision = decide(self._name, self._own, by_name, self._program, missing)
                 if isinstance(decision, str):
                     self._wait_for(decision)
-                elif isinstance(decision, Found) or not self._told_a_founder:
+                elif isinstance(decision, Found) or not self._responded_to_founder:
                     return decision
                 await asyncio.sleep(_PAUSE_S)
         finally:
@@ -90,7 +90,7 @@ class Founding:
     def _accept(self) -> FrameProtocol:
         link = FrameProtocol(HELLO_BYTES_MAX, self._on_frame)
         self._accepted[link] = None
-        asyncio.get_running_loop().call_later(_ASK_MAX_S, self._end, link)
+        asyncio.get_running_loop().call_later(_QUERY_TIMEOUT_S, self._end, link)
         return link
 
     def _end(self, link: FrameProtocol) -> None:
@@ -99,17 +99,17 @@ class Founding:
 
     def _on_frame(self, link: FrameProtocol, message: Message) -> None:
         if message.get("type") == QUESTION and link.certified_name() is not None:
-            self._told_a_founder |= bool(message.get("may_found"))
+            self._responded_to_founder |= bool(message.get("may_found"))
             reply(link, self._own)
         else:
             link.finish(HelloAck(type="hello_ack", error=f"{self._name} runs, but waits; its log says for what"))
 
-    async def _ask(self, name: str, address: str) -> Answer:
+    async def _query(self, name: str, address: str) -> Answer:
         host, port = split_address(address)
         received: list[Message] = []
         link = FrameProtocol(HELLO_BYTES_MAX, lambda _link, message: received.append(message), name)
         try:
-            async with asyncio.timeout(_ASK_MAX_S):
+            async with asyncio.timeout(_QUERY_TIMEOUT_S):
                 await outgoing.connect(lambda: link, host, port, self.holder.client_context())
                 if link.certified_name() != name:
                     return f"the certificate at {address} is not that of {name}"

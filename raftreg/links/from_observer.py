@@ -126,7 +126,7 @@ class VoterLinks:
                 async with asyncio.timeout(timeout_s(_DIAL_TIMEOUT_S, timeouts) + self._raft.pace.extra_s):
                     link = await self._dial(voter, address)
             except ssl.SSLError as error:
-                self._note(voter, cause_of(error))
+                self._record_refusal(voter, cause_of(error))
             except (OSError, TimeoutError) as error:
                 if isinstance(error, TimeoutError):
                     timeouts += 1
@@ -155,11 +155,11 @@ class VoterLinks:
         )
         try:
             if link.certified_name() != voter:
-                self._refused(voter, link, f"the certificate at {address} is not that of {voter}")
+                self._abort_refused(voter, link, f"the certificate at {address} is not that of {voter}")
             link.send(hello_of(self._raft, self._levels, ""), self._limits.transport_buffer_max_bytes)
             await asyncio.wait({answered, link.closed}, return_when=asyncio.FIRST_COMPLETED)
             if not answered.done() and link.certified_name() == voter:
-                self._refused(voter, link, link.ending())
+                self._abort_refused(voter, link, link.ending())
         except BaseException:
             link.abort()
             raise
@@ -167,7 +167,7 @@ class VoterLinks:
 
     def _on_hello_ack(self, voter: str, link: FrameProtocol, answer: Message) -> None:
         if answer.get("type") != "hello_ack" or answer.get("error"):
-            self._refused(voter, link, str(answer.get("error", "it does not answer a hello")))
+            self._abort_refused(voter, link, str(answer.get("error", "it does not answer a hello")))
             return
         self._refusals.pop(voter, None)
         self._raft.membership_changes.hear(answer.get("members"))
@@ -177,11 +177,11 @@ class VoterLinks:
         self._raft.link_up(voter)
         self._wake()
 
-    def _refused(self, voter: str, link: FrameProtocol, why: str) -> None:
-        self._note(voter, why)
+    def _abort_refused(self, voter: str, link: FrameProtocol, why: str) -> None:
+        self._record_refusal(voter, why)
         link.abort()
 
-    def _note(self, voter: str, why: str) -> None:
+    def _record_refusal(self, voter: str, why: str) -> None:
         logger.warning("no link to %s: %s", voter, why)
         self._refusals[voter] = why
 

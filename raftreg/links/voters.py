@@ -155,25 +155,25 @@ class PeerLinks:
             if removed or name not in wanted or wanted[name] != peer.addresses:
                 self._forget(name)
         for name, addresses in wanted.items():
-            self._know(name, addresses)
+            self._ensure_peer(name, addresses)
 
-    def _know(self, name: str, addresses: tuple[str, ...]) -> None:
+    def _ensure_peer(self, name: str, addresses: tuple[str, ...]) -> None:
         if name not in self._peers:
             self._peers[name] = peer = _Peer(addresses=addresses)
             if addresses:
                 peer.dialling = asyncio.get_running_loop().create_task(self._dial_forever(name), name=f"dial-{name}")
 
-    def _meet(self, name: str, hello: Message) -> None:
+    def _dial_back(self, name: str, hello: Message) -> None:
         """Make sure that a peer which has connected is dialled back. Prefer the address in its hello if it knows a
         later membership than this peer.
         """
         known = self._peers[name].addresses if name in self._peers else ()
-        news = hello["address"] if hello["members_index"] > self._raft.members.effect.index else ""
-        if news and news not in known:
-            known = (news, *known)
+        announced = hello["address"] if hello["members_index"] > self._raft.members.effect.index else ""
+        if announced and announced not in known:
+            known = (announced, *known)
             if name in self._peers:
                 self._forget(name)
-        self._know(name, known)
+        self._ensure_peer(name, known)
 
     def _forget(self, name: str) -> None:
         self._drop(name)
@@ -295,7 +295,7 @@ class PeerLinks:
                 async with asyncio.timeout(dial_timeout_s):
                     link = await self._dial(name, address)
             except ssl.SSLError as error:
-                self._note(name, cause_of(error))
+                self._record_refusal(name, cause_of(error))
             except (OSError, TimeoutError) as error:
                 if isinstance(error, TimeoutError):
                     timeouts += 1
@@ -340,16 +340,16 @@ class PeerLinks:
         )
         try:
             if link.certified_name() != name:
-                self._refused(name, link, f"the certificate at {address} is not that of {name}")
+                self._abort_refused(name, link, f"the certificate at {address} is not that of {name}")
                 return None
             if self._raft.members.committed.has_removed(name, link.certified_incarnation()):
-                self._refused(name, link, f"the peer at {address} is a {name} that was removed")
+                self._abort_refused(name, link, f"the peer at {address} is a {name} that was removed")
                 return None
             assert link.transport is not None
             link.transport.write(encode_frame(hello_of(self._raft, self._levels, self._addresses.logged())))
             await asyncio.wait({answered, link.closed}, return_when=asyncio.FIRST_COMPLETED)
             if not answered.done():
-                self._refused(name, link, link.ending())
+                self._abort_refused(name, link, link.ending())
                 return None
             takes_pulse = answered.result().get("takes_pulse")
             if self._pulse is not None and takes_pulse:
@@ -363,7 +363,7 @@ class PeerLinks:
 
     def _on_hello_ack(self, name: str, link: FrameProtocol, answer: Message) -> FrameProtocol | None:
         if answer.get("error"):
-            self._refused(name, link, str(answer["error"]))
+            self._abort_refused(name, link, str(answer["error"]))
             if answer.get("removed"):
                 self.removed = str(answer["error"])
             epoch = answer.get("epoch")
@@ -374,11 +374,13 @@ class PeerLinks:
             # Decided here, by what the disk holds now: the other voter may know more than this peer had when it sent
             # hello.
             if not has_forgotten(Position(*remembered), self._raft.hellos.own()):
-                self._refused(name, link, f"{name} knows a newer position of this peer than its hello; dialling again")
+                self._abort_refused(
+                    name, link, f"{name} knows a newer position of this peer than its hello; dialling again"
+                )
                 return None
             self._raft.begin_recovery(f"{name} remembers that this peer acknowledged more than its disk holds")
             self._wake()
-            self._refused(name, link, "dialling again as a recovering voter")
+            self._abort_refused(name, link, "dialling again as a recovering voter")
             return None
         self._raft.membership_changes.hear(answer.get("members"))
         self._peers[name].refusal = None
@@ -386,11 +388,11 @@ class PeerLinks:
             link.compress(_COMPRESSED_FROM_ROUND_TRIP_S)
         return link
 
-    def _refused(self, name: str, link: FrameProtocol, why: str) -> None:
-        self._note(name, why)
+    def _abort_refused(self, name: str, link: FrameProtocol, why: str) -> None:
+        self._record_refusal(name, why)
         link.abort()
 
-    def _note(self, name: str, why: str) -> None:
+    def _record_refusal(self, name: str, why: str) -> None:
         logger.warning("no link to %s: %s", name, why)
         self._peers[name].refusal = why
 
@@ -450,7 +452,7 @@ class PeerLinks:
                 # A peer that was unreachable, or has lost its disk, may know none of the current voters.
                 self._raft.membership_changes.hear(hello.get("members"))
                 removed = self._is_removed(name, link)
-            error = _REMOVED.format(name=name, program=self._program) if removed else self._stranger(name)
+            error = _REMOVED.format(name=name, program=self._program) if removed else self._non_member_error(name)
         if error is not None or name is None:
             logger.warning("hello of %s refused: %s", name or "an unknown peer", error)
             refusal = HelloAck(type="hello_ack", error=error, removed=removed)
@@ -466,7 +468,7 @@ class PeerLinks:
             if hello.get("takes_zstd"):
                 link.compress()
             return
-        if not self._raft.greet(name, _content(hello)):
+        if not self._raft.greet(name, _parse_hello(hello)):
             link.finish(HelloAck(type="hello_ack", remembered=self._raft.positions.remembered(name)))
             return
         assert link.transport is not None
@@ -475,7 +477,7 @@ class PeerLinks:
                 HelloAck(type="hello_ack", members=self._raft.members.encoded(), takes_pulse=True, takes_zstd=True)
             )
         )
-        self._meet(name, hello)
+        self._dial_back(name, hello)
         self._close_older(name)
         link.accept(name, self._on_inbound, self._limits.frame_bytes_max)
         self._peers[name].inbound = link
@@ -519,15 +521,15 @@ class PeerLinks:
             return different
         if not _is_complete(hello):
             return "its hello is incomplete or malformed"
-        return self._too_old(hello)
+        return self._feature_level_error(hello)
 
-    def _stranger(self, name: str) -> str | None:
+    def _non_member_error(self, name: str) -> str | None:
         """Return the error message for a peer that is not a known voter or learner, or None if it is one."""
         if name in self._raft.members.effect.members or name in self._peers:
             return None
         return f"{name} is not a voter of this cluster; `{self._program.name} peer add` makes it one"
 
-    def _too_old(self, hello: Message) -> str | None:
+    def _feature_level_error(self, hello: Message) -> str | None:
         """Return an error message if the feature level in a hello is too low to read this cluster's data, or else
         None.
         """
@@ -567,7 +569,7 @@ def _level(hello: Message) -> int:
     return level
 
 
-def _content(hello: Message) -> Hello:
+def _parse_hello(hello: Message) -> Hello:
     recovered = hello["recovered"]
     return Hello(
         hello["store_id"],

@@ -53,9 +53,11 @@ def make_store(config: PeerConfig, decision: Found | Join) -> None:
     forget_disk_id(config.data_dir)
     forget_permit(config.data_dir)
     if isinstance(decision, Found):
-        did = "founded"
+        action = "founded"
     elif decision.recovering:
-        did = "rejoined"
+        action = "rejoined"
     else:
-        did = "joined"
-    logger.info("%s has %s cluster %s", config.name, did, read_identity(config.data_dir).cluster_id, extra=STATE_CHANGE)
+        action = "joined"
+    logger.info(
+        "%s has %s cluster %s", config.name, action, read_identity(config.data_dir).cluster_id, extra=STATE_CHANGE
+    )

@@ -39,7 +39,7 @@ _REVOKED = "revoked"
 # A file with the plan's hash and the cluster ID. It remains when the peers' directories move to their machines.
 _RECORD = ".initialised"
 _PROBE_S = 0.5
-_ASK_S = 5.0
+_REQUEST_TIMEOUT_S = 5.0
 
 
 class InitError(Exception):
@@ -187,17 +187,19 @@ def made_before(directory: Path, plan: Plan) -> str | None:
             return cluster_id
     # An earlier release left no record, or the arguments have another order.
     voters = {peer.name: peer.raft for peer in plan.peers}
-    listeners = {one.name: one.api for one in plan.peers} | {one.name: one.api for one in plan.observers}
+    listeners = {peer.name: peer.api for peer in plan.peers} | {
+        observer.name: observer.api for observer in plan.observers
+    }
     with contextlib.suppress(config.ConfigError, StoreError, OSError):
-        found = [config.load(directory / name) for name in listeners]
+        configurations = [config.load(directory / name) for name in listeners]
         authority = certificates.load_authority(directory)
         wanted = [(voters, address, plan.declared) for address in listeners.values()]
-        actual = [(settings.raft_peers, settings.api_listen, settings.declared) for settings in found]
+        actual = [(settings.raft_peers, settings.api_listen, settings.declared) for settings in configurations]
         if actual == wanted and all(
             certificates.was_issued(authority, subject, directory / place / "tls" / "cert.pem")
             for place, subject in _subjects(plan.gateways, plan.clients).items()
         ):
-            return "" if plan.declared else read_identity(found[0].data_dir).cluster_id
+            return "" if plan.declared else read_identity(configurations[0].data_dir).cluster_id
     return None
 
 
@@ -326,7 +328,9 @@ def add_certificates(
     _check_clients(clients)
     for peer in peers:
         check_plan(Plan([peer]))
-    hosts = {directory / peer.name: [config.split_address(at)[0] for at in _addresses([peer])] for peer in peers}
+    hosts = {
+        directory / peer.name: [config.split_address(address)[0] for address in _addresses([peer])] for peer in peers
+    }
     wanted = {directory / place: subject for place, subject in _subjects(gateways, clients).items()}
     wanted |= {place: Subject(place.name, "peer") for place in hosts}
     if operator:
@@ -426,7 +430,7 @@ def fetch_identity(endpoints: list[str], tls: ssl.SSLContext | None) -> ClusterI
 
 
 async def _identity(endpoints: list[str], tls: ssl.SSLContext | None) -> ClusterIdentity:
-    async with Client(endpoints, ssl=tls, deadline_s=_ASK_S, adaptive=True) as client:
+    async with Client(endpoints, ssl=tls, deadline_s=_REQUEST_TIMEOUT_S, adaptive=True) as client:
         try:
             status = await client.status()
         except errors.RegistryError as error:

@@ -112,9 +112,9 @@ def wrong_clock(latest_us: int, now_us: int) -> list[str]:
     return [f"the registry's dates go back by {behind_s} s, to this machine's clock. If that is wrong, set it first"]
 
 
-def head_of(found: StoredPeer) -> tables.Head:
+def head_of(stored: StoredPeer) -> tables.Head:
     """Return the head row of a stopped peer's state, with its counters and latest timestamp."""
-    with stored_peer.opened(found.settings) as store:
+    with stored_peer.opened(stored.settings) as store:
         return tables.read_head(store.view())
 
 
@@ -146,34 +146,34 @@ def survivor(configured: Configured) -> StoredPeer:
         )
     if stored_peer.in_use(configured.settings.data_dir):
         raise InitError(f"{configured.settings.name} is running on {configured.settings.data_dir}; stop it first")
-    found = stored_peer.read(configured)
-    if found.last[1] == 0:
+    stored = stored_peer.read(configured)
+    if stored.last[1] == 0:
         raise InitError(f"{configured.settings.data_dir} has never been started: it holds no data")
-    return found
+    return stored
 
 
-def losses(found: StoredPeer) -> list[str]:
+def losses(stored: StoredPeer) -> list[str]:
     """Return messages on what a recovery from this surviving voter may lose. It knows the other voters' logs only as of
     its last contact with them.
     """
-    term, index = found.last
-    name = found.identity.peer
-    lines = [f"{name} holds the log up to term {term}, index {index}, of that surely committed: {found.commit_index}"]
-    if found.recovering:
+    term, index = stored.last
+    name = stored.identity.peer
+    lines = [f"{name} holds the log up to term {term}, index {index}, of that surely committed: {stored.commit_index}"]
+    if stored.recovering:
         lines.append(f"{name} was recovering: its disk had forgotten entries, and it has not caught up since")
-    for other, (known_term, known_index, _) in sorted(found.positions.items()):
-        if other == name or other not in found.identity.peers:
+    for other, (known_term, known_index, _) in sorted(stored.positions.items()):
+        if other == name or other not in stored.identity.peers:
             continue
         missing = known_index - index
         lacks = f"{name} lacks at least {missing} entries of it" if missing > 0 else f"{name} has all of that"
-        if known_term > found.term:
+        if known_term > stored.term:
             lacks = f"{name} has not seen that term: it is not known how much it lacks"
         lines.append(f"{other} was last known to hold index {known_index} in term {known_term}: {lacks}")
-    if index > found.commit_index:
+    if index > stored.commit_index:
         lines.append("images that were created after the surely committed index keep their UUIDs and get new numbers")
-    with stored_peer.opened(found.settings) as store:
+    with stored_peer.opened(stored.settings) as store:
         needed = {file.name for file in archived.files(store.view()) if file.images}
-    directory = Directory(found.settings.data_dir)
+    directory = Directory(stored.settings.data_dir)
     if lacking := needed.difference(directory.names()):
         lines.append(f"{directory.path} lacks {len(lacking)} archive files; copy them from another peer or a backup")
     lines.append(LOST_REVOCATIONS)
@@ -184,18 +184,18 @@ def losses(found: StoredPeer) -> list[str]:
     return lines
 
 
-def is_begun(found: StoredPeer, voters: Sequence[str]) -> bool:
+def is_begun(stored: StoredPeer, voters: Sequence[str]) -> bool:
     """Return whether a recovery was already written to this store, alone or with these voters, and is not applied yet.
     Running the command again then only completes it.
     """
-    alone = (found.identity.peer,)
-    identity = found.identity
+    alone = (stored.identity.peer,)
+    identity = stored.identity
     grown = identity.previous_peers == alone and identity.peers == tuple(sorted(voters))
     if identity.epoch == 1 or not (identity.peers == alone or grown):
         return False
-    with stored_peer.opened(found.settings) as store:
+    with stored_peer.opened(stored.settings) as store:
         waiting = store.log_after(machine.applied_index(store.view()))
-        return any(_begins(entry.command, found.identity.epoch) for entry in waiting)
+        return any(_begins(entry.command, stored.identity.epoch) for entry in waiting)
 
 
 def _date_us(entry: bytes, default_us: int) -> int:
@@ -217,63 +217,63 @@ def _begins(entry: bytes, epoch: int) -> bool:
         return False
 
 
-def is_from(found: StoredPeer, label: Label, epoch: int | None) -> bool:
+def is_from(stored: StoredPeer, label: Label, epoch: int | None) -> bool:
     """Return whether a store's applied state still has the counters of the backup with this label, as right after a
     restore. If `epoch` is given, the store must be in it.
     """
-    head = head_of(found)
+    head = head_of(stored)
     state = head.applied, head.revision, head.next_id
-    return state == (label.log_index, label.revision, label.next_id) and epoch in (None, found.identity.epoch)
+    return state == (label.log_index, label.revision, label.next_id) and epoch in (None, stored.identity.epoch)
 
 
-def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
+def renumber(stored: StoredPeer, id_floor: int, now_us: int) -> None:
     """Rewrite a recovery's unapplied log entries so that image numbers continue at `id_floor`. The peer must not have
     been started since the recovery.
     """
-    with stored_peer.writable(found.settings) as owner:
-        waiting = list(owner.log_after(machine.applied_index(owner.view())))
-        owner.delete_log(waiting[0].log_index, waiting[-1].log_index)
-        new_epochs = (owner.identity.epoch - 1, owner.identity.epoch)
+    with stored_peer.writable(stored.settings) as store:
+        waiting = list(store.log_after(machine.applied_index(store.view())))
+        store.delete_log(waiting[0].log_index, waiting[-1].log_index)
+        new_epochs = (store.identity.epoch - 1, store.identity.epoch)
         for entry in waiting:
             epoch = next((number for number in new_epochs if _begins(entry.command, number)), 0)
             date_us = _date_us(entry.command, now_us)
-            floor = id_floor if epoch == owner.identity.epoch else _floor_before(owner.identity.epoch, id_floor)
+            floor = id_floor if epoch == store.identity.epoch else _floor_before(store.identity.epoch, id_floor)
             command = begin_epoch_entry(epoch, floor, date_us) if epoch else entry.command
-            owner.put_log(entry.log_index, entry.term, command)
-        owner.commit()
+            store.put_log(entry.log_index, entry.term, command)
+        store.commit()
 
 
 def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, epoch: int | None = None) -> Identity:
     """Make a survivor the only voter of a new epoch, with everything that its log holds."""
-    with stored_peer.writable(configured.settings) as owner:
-        head = tables.read_head(owner.view())
-        begun = new_epoch(owner.identity.epoch, head.next_id, epoch)
-        begin_epoch(owner, begun, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(configured.settings, now_us))
-        identity = owner.identity
-        owner.commit()
+    with stored_peer.writable(configured.settings) as store:
+        head = tables.read_head(store.view())
+        begun = new_epoch(store.identity.epoch, head.next_id, epoch)
+        begin_epoch(store, begun, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(configured.settings, now_us))
+        identity = store.identity
+        store.commit()
     return identity
 
 
 def begin_epoch(
-    owner: Store, epoch: int, *, id_floor: int | None, now_us: int, age_us: int = 0, others: Sequence[str] = ()
+    store: Store, epoch: int, *, id_floor: int | None, now_us: int, age_us: int = 0, others: Sequence[str] = ()
 ) -> None:
     """Make a stopped peer the only voter of `epoch`. The caller commits.
 
     Entries that are not known to be committed are applied in `epoch - 1`. The other members, and `others`, count as
     removed, which invalidates their certificates.
     """
-    incarnation = owner.identity.incarnation
-    before = present_identity(owner)
-    members = Members(owner, Journal(owner)).effect
+    incarnation = store.identity.incarnation
+    before = present_identity(store)
+    members = Members(store, Journal(store)).effect
     own = members.members.get(before.peer)
-    committed = max(owner.commit_index(), machine.applied_index(owner.view()))
-    uncertain = [entry.command for entry in owner.log_after(committed)]
+    committed = max(store.commit_index(), machine.applied_index(store.view()))
+    uncertain = [entry.command for entry in store.log_after(committed)]
     commands = [*uncertain, begin_epoch_entry(epoch, id_floor, now_us, age_us)]
     first = next((command for command in uncertain if command.startswith(regular_entry(b""))), None)
     if first is not None:
         # With a date of its own, the epoch of these entries would make the registry's time go there and back.
         commands.insert(0, begin_epoch_entry(epoch - 1, _floor_before(epoch, id_floor), _date_us(first, now_us)))
-    owner.put_identity(
+    store.put_identity(
         replace(
             before,
             epoch=epoch,
@@ -283,21 +283,21 @@ def begin_epoch(
             previous_peers=(),
         )
     )
-    last = owner.last_log_entry()
+    last = store.last_log_entry()
     assert last is not None
-    term = max(owner.hard_state()[0], last.term) + 1
+    term = max(store.hard_state()[0], last.term) + 1
     gone = {name: last.log_index for name in (*members.members, *others) if name != before.peer}
     removed = members.removed_with(gone)
     if own is None or own.incarnation != incarnation:
         removed.pop(before.peer, None)  # it had been removed itself, and begins anew
-    owner.put_removed(removed)
-    owner.delete_log(committed + 1, last.log_index)
+    store.put_removed(removed)
+    store.delete_log(committed + 1, last.log_index)
     # As if it had been elected in a new term and had appended these entries.
     for index, command in enumerate(commands, start=committed + 1):
-        owner.put_log(index, term, command)
-    owner.put_hard_state(term, before.peer)
-    owner.put_recovering(False)
-    owner.put_positions({})
+        store.put_log(index, term, command)
+    store.put_hard_state(term, before.peer)
+    store.put_recovering(False)
+    store.put_positions({})
 
 
 # -- from a backup ------------------------------------------------------------------------------------------------
@@ -325,7 +325,7 @@ def from_backup(
     with Backup(file, progress) as backup:
         begun = new_epoch(backup.label.epoch, backup.label.next_id, epoch)
         with new_store(settings.data_dir) as unfinished:
-            identity = _restored(settings, unfinished, backup, begun, id_floor, now_us)
+            identity = _restore(settings, unfinished, backup, begun, id_floor, now_us)
             for name, data in chain(backup.archived(), files_beside(file, progress)):
                 if data is not None:
                     Directory(settings.data_dir).write(name, data)
@@ -345,7 +345,7 @@ def new_epoch(stored: int, next_id: int, wanted: int | None, noted: int = 1) -> 
     return wanted or max(least, noted + EPOCH_STEP)
 
 
-def _restored(
+def _restore(
     settings: PeerConfig, data_dir: Path, backup: Backup, epoch: int, id_floor: int | None, now_us: int
 ) -> Identity:
     label = backup.label
@@ -357,32 +357,32 @@ def _restored(
         epoch=label.epoch,
         membership_generation=label.generation,
     )
-    with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as owner:
-        _install(owner, backup)
+    with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as store:
+        _install(store, backup)
         begin_epoch(
-            owner, epoch, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(settings, now_us), others=label.voters
+            store, epoch, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(settings, now_us), others=label.voters
         )
-        owner.commit()
-        return owner.identity
+        store.commit()
+        return store.identity
 
 
-def _install(owner: Store, backup: Backup) -> None:
-    owner.begin_install()
+def _install(store: Store, backup: Backup) -> None:
+    store.begin_install()
     waiting = 0
     for rows in backup.rows():
-        owner.install_rows(rows)
+        store.install_rows(rows)
         waiting += len(rows)
         if waiting > _COMMIT_ROWS:
-            owner.commit()
+            store.commit()
             waiting = 0
-    applied = machine.applied_index(owner.installing_view())
+    applied = machine.applied_index(store.installing_view())
     if applied != backup.last[1]:
         raise InitError(f"the backup's state has applied index {applied}, its log ends at {backup.last[1]}")
-    owner.flip_generation()
+    store.flip_generation()
     for command, index, term in (backup.previous, backup.last, *backup.log()):
-        owner.put_log(index, term, command)
-    owner.put_commit_index(applied)
-    owner.put_hard_state(backup.last[2], None)
+        store.put_log(index, term, command)
+    store.put_commit_index(applied)
+    store.put_hard_state(backup.last[2], None)
 
 
 # -- both ---------------------------------------------------------------------------------------------------------
@@ -410,13 +410,13 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:
     """Move the stores of older epochs aside, so that their peers can join the new epoch. Return a message for each."""
     moved = []
-    for one in stored_peer.below(directory):
-        data_dir = one.settings.data_dir
-        if not one.has_store or one.settings.name == identity.peer or stored_peer.in_use(data_dir):
+    for configured in stored_peer.below(directory):
+        data_dir = configured.settings.data_dir
+        if not configured.has_store or configured.settings.name == identity.peer or stored_peer.in_use(data_dir):
             continue
-        found = stored_peer.read(one)
-        epoch = found.identity.epoch
-        if epoch < identity.epoch and not voter_change.is_unused(found):  # that peer runs elsewhere
+        stored = stored_peer.read(configured)
+        epoch = stored.identity.epoch
+        if epoch < identity.epoch and not voter_change.is_unused(stored):  # that peer runs elsewhere
             path = store_path(data_dir)
             aside = move_aside(path / DATA, f"{path.name}.epoch-{epoch}")
             moved.append(f"{path} is {aside.relative_to(data_dir)} now")

@@ -23,7 +23,7 @@ from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.stored_peer import Configured
 
-_ASK_S = 15.0  # a peer on a busy machine needs seconds
+_REQUEST_TIMEOUT_S = 15.0  # a peer on a busy machine needs seconds
 _MOVED_ASIDE_MAX = 100  # old stores in one directory; more of them point to a faulty disk
 
 Status = dict[str, Any]
@@ -46,11 +46,11 @@ def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path 
         )
     if running:
         raise InitError(f"{settings.name} is running on {settings.data_dir}; stop it first")
-    answers = _ask_others(settings)
+    answers = _query_other_peers(settings)
     status = _newest(settings, answers)
     _check(configured, status)
     if configured.has_store and empty is None and not settings.observer:
-        _check_led(configured, answers)
+        _check_safe_to_replace(configured, answers)
     wanted = {
         "cluster_id": str(status["cluster_id"]),
         "epoch": status["epoch"],
@@ -86,7 +86,7 @@ def _empty_store(configured: Configured) -> Identity | None:
     return found.identity if found.last == (0, 0) and made_so else None
 
 
-def _ask_others(settings: PeerConfig) -> dict[str, Status | errors.RegistryError]:
+def _query_other_peers(settings: PeerConfig) -> dict[str, Status | errors.RegistryError]:
     known = (*settings.api_peers.items(), *stored_peer.learnt_urls(settings).items())
     others = [url for name, url in known if name != settings.name]
     if not others:
@@ -96,12 +96,12 @@ def _ask_others(settings: PeerConfig) -> dict[str, Status | errors.RegistryError
             "from a backup"
         )
     files = WithRenewal(settings.tls, settings.data_dir)
-    return asyncio.run(_ask(others, certificates.api_client_context(files) if settings.api_tls else None))
+    return asyncio.run(_fetch_statuses(others, certificates.api_client_context(files) if settings.api_tls else None))
 
 
-async def _ask(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status | errors.RegistryError]:
-    async with Client(urls, ssl=tls, deadline_s=_ASK_S, adaptive=True) as client:
-        return await client.peer_status(_ASK_S)
+async def _fetch_statuses(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status | errors.RegistryError]:
+    async with Client(urls, ssl=tls, deadline_s=_REQUEST_TIMEOUT_S, adaptive=True) as client:
+        return await client.peer_status(_REQUEST_TIMEOUT_S)
 
 
 def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryError]) -> Status:
@@ -148,7 +148,7 @@ def _check(configured: Configured, status: Status) -> None:
             )
 
 
-def _check_led(configured: Configured, answers: dict[str, Status | errors.RegistryError]) -> None:
+def _check_safe_to_replace(configured: Configured, answers: dict[str, Status | errors.RegistryError]) -> None:
     """Refuse to replace an intact store while the cluster has no leader. A new store can't vote before it has caught
     up, and the old store may be needed for a majority.
     """

@@ -68,7 +68,7 @@ class Change:
     @property
     def local(self) -> list[PeerConfig]:
         """The configurations of the peers in this directory, without the never-started `copies`."""
-        return [*(peer.settings for peer in self.stored), *(one.settings for one in self.empty)]
+        return [*(peer.settings for peer in self.stored), *(configured.settings for configured in self.empty)]
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -114,14 +114,16 @@ def plan(directory: Path, peers: Sequence[PlannedPeer], origin: Origin | None) -
     """
     cluster_init.check_plan(Plan(peers))
     found = stored_peer.below(directory)
-    for one in found:
-        if stored_peer.in_use(one.settings.data_dir):
-            raise InitError(f"{one.settings.name} is running on {one.settings.data_dir}; stop all peers first")
+    for configured in found:
+        if stored_peer.in_use(configured.settings.data_dir):
+            raise InitError(
+                f"{configured.settings.name} is running on {configured.settings.data_dir}; stop all peers first"
+            )
     names = tuple(sorted(peer.name for peer in peers))
-    read = [stored_peer.read(one) for one in found if one.has_store]
+    read = [stored_peer.read(configured) for configured in found if configured.has_store]
     copies = [peer for peer in read if is_unused(peer)]
     stored = _present([peer for peer in read if peer not in copies], names)
-    empty = [one for one in found if not one.has_store and one.settings.name in names]
+    empty = [configured for configured in found if not configured.has_store and configured.settings.name in names]
     start = origin or _common_origin(stored, peers)
     change = Change(directory, start, peers, stored, empty, given=origin is not None, copies=copies)
     _check(change)
@@ -147,7 +149,9 @@ def _present(stored: list[StoredPeer], names: tuple[str, ...]) -> list[StoredPee
     """Return the stores of current and wanted voters, leaving out peers that earlier changes have removed."""
     if not stored:
         return []
-    newest = max((peer.identity for peer in stored), key=lambda one: (one.epoch, one.membership_generation))
+    newest = max(
+        (peer.identity for peer in stored), key=lambda identity: (identity.epoch, identity.membership_generation)
+    )
     return [peer for peer in stored if peer.identity.peer in (*newest.peers, *names)]
 
 
@@ -161,7 +165,7 @@ def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -
     moved = {
         peer.identity.membership_generation
         for peer in stored
-        if any(wanted.get(name, at) != at for name, at in peer.addresses.items())
+        if any(wanted.get(name, addresses) != addresses for name, addresses in peer.addresses.items())
     }
     origins: dict[Origin | None, str] = {}
     for peer in stored:
@@ -206,10 +210,11 @@ def _check(change: Change) -> None:
     # `carry_out` makes new stores first. Where all that stay are in the new set already, a missing one was lost later.
     staying = [peer for peer in change.stored if peer.identity.peer in change.names]
     complete = not change.given and bool(staying) and not any(map(change.is_due, staying))
-    for one in change.empty:
-        if one.settings.name in change.kept or complete:
+    for configured in change.empty:
+        if configured.settings.name in change.kept or complete:
             raise InitError(
-                f"{one.settings.data_dir} has lost its store: finish the change without it, then `raftreg rejoin` it"
+                f"{configured.settings.data_dir} has lost its store: finish the change without it, "
+                "then `raftreg rejoin` it"
             )
 
 
@@ -285,14 +290,14 @@ def carry_out(change: Change) -> list[str]:
     New stores are made first: while an old store is unchanged, running it again finds what is missing.
     """
     made = _make_added(change) + _make_anew(change)
-    for one in change.empty:
-        if one.settings.name in change.names:
-            _make_store(change, one.settings)
-            rewrite(one, change.peers)
+    for configured in change.empty:
+        if configured.settings.name in change.names:
+            _make_store(change, configured.settings)
+            rewrite(configured, change.peers)
     for peer in change.stored:
         if change.is_due(peer):
-            with stored_peer.writable(peer.settings) as owner:
-                change_store(owner, change.names)
+            with stored_peer.writable(peer.settings) as store:
+                change_store(store, change.names)
         if peer.identity.peer in change.names:
             rewrite(peer.configured, change.peers)
     for peer in change.copies:
@@ -348,16 +353,16 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
     )
 
 
-def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...] = ()) -> None:
+def change_store(store: Store, names: Iterable[str], first_disks: tuple[str, ...] = ()) -> None:
     """Set the voters in a stopped peer's store to `names`, and begin the next membership generation, in one
     transaction.
     """
-    identity = present_identity(owner)
+    identity = present_identity(store)
     names = tuple(sorted(names))
-    members = Members(owner, Journal(owner)).effect
+    members = Members(store, Journal(store)).effect
     gone = {name: member.incarnation for name, member in members.members.items() if name not in names}
-    positions = {name: position for name, position in owner.positions().items() if name in names}
-    owner.put_identity(
+    positions = {name: position for name, position in store.positions().items() if name in names}
+    store.put_identity(
         replace(
             identity,
             peers=names,
@@ -368,9 +373,9 @@ def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...
     )
     # An added voter may reuse the name of a removed machine, and must not count as removed.
     removed = members.removed_with(gone)
-    owner.put_removed({name: last for name, last in removed.items() if name in members.voters or name not in names})
-    owner.put_positions(positions)
-    owner.commit()
+    store.put_removed({name: last for name, last in removed.items() if name in members.voters or name not in names})
+    store.put_positions(positions)
+    store.commit()
 
 
 def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:

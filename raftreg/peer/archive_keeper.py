@@ -39,8 +39,8 @@ _SCRUB_STEP_S = 60.0
 # Fetch at most 12 MiB/s, to leave most of the bandwidth to log replication.
 _PIECE_BYTES = 256 * 1024
 _PIECE_PAUSE_S = 0.02
-_ANSWER_S = 30.0
-_RECORD_S = 2.0
+_REQUEST_TIMEOUT_S = 30.0
+_RECORD_TIMEOUT_S = 2.0
 _THREADS_MAX = 3  # each may hold a whole file
 
 
@@ -62,13 +62,13 @@ class ArchiveKeeper:
         self._files: list[File] = []
         self._held: set[int] = set()  # serial numbers of the files on this disk
         self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that lack it too
-        self._why = "it is fetching them"
+        self._missing_reason = "it is fetching them"
         self._damaged = 0
 
     async def run(self) -> None:
         """Fetch missing archive files and verify the stored files. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._keep())
+            tasks.create_task(self._fetch_forever())
             tasks.create_task(self._scrub())
 
     async def close(self) -> None:
@@ -139,7 +139,7 @@ class ArchiveKeeper:
         others = self._others()
         while packed is None and others:
             with suppress(errors.RegistryError):
-                packed = (await self._ask(others.pop(0), file, _RECORD_S, number=number))["data"]
+                packed = (await self._request(others.pop(0), file, _RECORD_TIMEOUT_S, number=number))["data"]
         if packed is None:
             raise errors.Unavailable(
                 f"image {number} was deleted, and no peer that answers has its archive file {file.name}; "
@@ -157,7 +157,9 @@ class ArchiveKeeper:
         names = self._peer.addresses.api().keys() - {self._peer.name}
         return sorted(names, key=lambda name: (not raft.is_connected(name), name == raft.leader, name))
 
-    async def _ask(self, name: str, file: File, timeout_s: float = _ANSWER_S, **query: int) -> dict[str, Any]:
+    async def _request(
+        self, name: str, file: File, timeout_s: float = _REQUEST_TIMEOUT_S, **query: int
+    ) -> dict[str, Any]:
         url = self._peer.addresses.api().get(name)
         if url is None:
             raise errors.Unreachable(f"api.peers has no URL of {name}")
@@ -173,7 +175,7 @@ class ArchiveKeeper:
     async def is_held_by(self, name: str, file: File) -> bool:
         """Return whether another peer confirms that it has an intact copy of an archive file."""
         try:
-            await self._ask(name, file)
+            await self._request(name, file)
         except errors.RegistryError:
             return False
         return True
@@ -181,12 +183,12 @@ class ArchiveKeeper:
     async def needed_from(self, name: str) -> int:
         """Return how many archive files are missing here that the peer `name` may have."""
         with suppress(OSError):  # then all files count as missing
-            await self._look()
+            await self._refresh_files()
         return sum(name not in self._lacking.get(file.name, ()) for file in self._missing())
 
     # -- fetching -------------------------------------------------------------------------------------------------
 
-    async def _keep(self) -> None:
+    async def _fetch_forever(self) -> None:
         retry = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S)
         due_at = 0.0
         seen = Totals()
@@ -199,15 +201,15 @@ class ArchiveKeeper:
             self._wake.clear()
             if totals.added and time.monotonic() >= due_at:
                 try:
-                    await self._look()
+                    await self._refresh_files()
                     await self._fetch_missing()
                 except OSError as error:
                     logger.error("archive: %s", error)
-                    self._why = str(error)
+                    self._missing_reason = str(error)
                 due_at = time.monotonic() + retry.next_s()
             await _set_within(self._wake, _CHECK_PERIOD_S)
 
-    async def _look(self) -> None:
+    async def _refresh_files(self) -> None:
         """Reload the list of archive files from the state, clean up the directory, and record which files are
         present.
         """
@@ -222,7 +224,9 @@ class ArchiveKeeper:
             self._totals = totals
             self._files = files
             self._held = held
-            self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.serial not in held}
+            self._lacking = {
+                file.name: self._lacking.get(file.name, set()) for file in files if file.serial not in held
+            }
 
     async def _fetch_missing(self) -> None:
         """Fetch the missing archive files from other peers, the newest first, since the leader may wait for that file.
@@ -232,7 +236,7 @@ class ArchiveKeeper:
         """
         again_at = time.monotonic() + _SCRUB_STEP_S
         sources = self._others()
-        self._why = "it is fetching them"
+        self._missing_reason = "it is fetching them"
         why = "no other peer has them: take them from a backup (see the guide)"
         for file in [file for file in reversed(self._files) if file.serial not in self._held]:
             for name in list(sources):
@@ -248,15 +252,15 @@ class ArchiveKeeper:
                         self._wake.set()
                         return
                     break
-        self._why = why
+        self._missing_reason = why
 
     async def _fetch(self, name: str, file: File) -> None:
-        await self._ask(name, file)  # makes that peer verify its copy
+        await self._request(name, file)  # makes that peer verify its copy
         self._lacking.get(file.name, set()).discard(name)
         pieces = []
         offset = 0
         while offset < file.size:
-            piece = (await self._ask(name, file, offset=offset))["data"]
+            piece = (await self._request(name, file, offset=offset))["data"]
             if not piece:
                 break
             pieces.append(piece)
@@ -278,7 +282,7 @@ class ArchiveKeeper:
         while True:
             if await _set_within(self._hurry, _SCRUB_STEP_S):
                 with suppress(OSError):  # then all files count as missing
-                    await self._look()
+                    await self._refresh_files()
                 for file in self._files:
                     await self._verify(file)
                 self._hurry.clear()
@@ -311,7 +315,10 @@ class ArchiveKeeper:
     def errors(self) -> list[str]:
         if not (missing := self._missing()):
             return []
-        return [f"{self._peer.name} lacks {len(missing)} of its archive files, such as {missing[0].name}; {self._why}"]
+        return [
+            f"{self._peer.name} lacks {len(missing)} of its archive files, such as {missing[0].name}; "
+            f"{self._missing_reason}"
+        ]
 
 
 async def _set_within(event: asyncio.Event, seconds: float) -> bool:

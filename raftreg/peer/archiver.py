@@ -35,8 +35,8 @@ _COPIES_LATE_S = 60.0
 # Clients go first: a pass takes about a quarter of the event loop.
 _READ_PAUSE_S = 0.005
 _MOVE_PAUSE_S = 0.02
-_REMOVAL_LOOKS = 10
-_REMOVAL_LOOK_S = 0.3
+_REMOVAL_CHECKS = 10
+_REMOVAL_CHECK_PERIOD_S = 0.3
 
 
 class Archiver:
@@ -85,7 +85,7 @@ class Archiver:
                 due, after = archiving.due(self._peer.reads.view(), after, until_us)
                 if due:
                     await asyncio.to_thread(writer.add, due)
-                    steps.append(([one.number for one in due], [one.checksum for one in due]))
+                    steps.append(([image.number for image in due], [image.checksum for image in due]))
                 await asyncio.sleep(_READ_PAUSE_S)
             if steps:
                 await self._move(await asyncio.to_thread(writer.finish), steps)
@@ -104,13 +104,13 @@ class Archiver:
         serial = (await self._propose({"op": "add_archive_file", "digest": digest, "size": len(data)}))["serial"]
         file = File(serial, digest, len(data))
         await self._keeper.store(file, data)
-        await self._until_copied(file)
+        await self._wait_until_copied(file)
         for numbers, checksums in steps:
             await self._propose({"op": "archive_images", "serial": serial, "numbers": numbers, "checksums": checksums})
             await asyncio.sleep(_MOVE_PAUSE_S)
         logger.info("archive: %d deleted images are in %s", sum(len(numbers) for numbers, _ in steps), file.name)
 
-    async def _until_copied(self, file: File) -> None:
+    async def _wait_until_copied(self, file: File) -> None:
         """Wait until a majority of the voters has an archive file, including every connected voter: each may become the
         only survivor.
         """
@@ -160,12 +160,12 @@ class GuardedVoterChanges(VoterChanges):
         files that this leader lacks.
         """
         raft = self._raft
-        for _ in range(_REMOVAL_LOOKS):
+        for _ in range(_REMOVAL_CHECKS):
             can_give = raft.is_leader and name != raft.name and raft.is_connected(name)
             count = await self._keeper.needed_from(name) if can_give else 0
             if not count:
                 return await super().remove(name)
-            await asyncio.sleep(_REMOVAL_LOOK_S)
+            await asyncio.sleep(_REMOVAL_CHECK_PERIOD_S)
         raise errors.Conflict(
             f"the leader {raft.name} lacks {count} archive files that {name} may have; repeat this when "
             f"`raftreg status` shows none as missing, or stop {name} to remove it anyway"

@@ -51,7 +51,7 @@ class Zones:
 
 
 def count_zones(view: Callable[[], View]) -> Steps[Zones]:
-    found = Zones()
+    counts = Zones()
     after = None
     while True:
         rows, after = queries.list_zones(view(), after, STEP_ROWS)
@@ -62,11 +62,11 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
                 state = "live"
             else:
                 state = "away"
-            found.by_state[state] += 1
-            if state == "away" and len(found.away_since_us) < AWAY_NAMED_MAX:
-                found.away_since_us[row["zone"]] = row["since"]
+            counts.by_state[state] += 1
+            if state == "away" and len(counts.away_since_us) < AWAY_NAMED_MAX:
+                counts.away_since_us[row["zone"]] = row["since"]
         if after is None:
-            return found
+            return counts
         yield
 
 
@@ -74,7 +74,7 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
     """Count the images that `raftreg image lost` lists: those with data only in unreachable zones, and those without
     any copy.
     """
-    found = {"zone_away": 0, "no_copy": 0}
+    counts = {"zone_away": 0, "no_copy": 0}
     after = 0
     while True:
         reach = Reach(view())
@@ -82,9 +82,9 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
         for image in images:
             if not reach.has_data(image):
                 has_copy = any(location["status"] == "active" for location in image["locations"])
-                found["zone_away" if has_copy else "no_copy"] += 1
+                counts["zone_away" if has_copy else "no_copy"] += 1
         if following is None:
-            return found
+            return counts
         after = following
         yield
 
@@ -100,12 +100,12 @@ def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[
     named = [zone for zone in zones if zone][:SERVER_ZONES_MAX]
     sums["zones"] = {zone: zones.pop(zone) for zone in named}
     if zones:
-        sums["zones"][OTHER_ZONES] = _together(list(zones.values()))
+        sums["zones"][OTHER_ZONES] = _sum_zones(list(zones.values()))
     yield  # the report is a single step, and this is its pause
     return sums
 
 
-def _together(zones: list[ZoneServers]) -> ZoneServers:
+def _sum_zones(zones: list[ZoneServers]) -> ZoneServers:
     return {
         "servers": sum(zone["servers"] for zone in zones),
         "states": {state: sum(zone["states"][state] for zone in zones) for state in STATES},
@@ -166,10 +166,10 @@ class Census(Generic[Result]):
             self._asked.clear()
             revision = queries.revision(self._view())
             if self._always or revision != self._counted_revision:
-                self._result = await self._counted()
+                self._result = await self._run_count()
                 self._counted_revision = revision
 
-    async def _counted(self) -> Result | None:
+    async def _run_count(self) -> Result | None:
         steps = self._count(self._view)
         while True:
             began = time.perf_counter()

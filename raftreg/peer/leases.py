@@ -28,7 +28,7 @@ _LAPSES_AT_ONCE = 64
 
 
 @dataclass(slots=True)
-class _Heard:
+class _LastHeartbeat:
     """The time of a gateway's last heartbeat, and the highest feature level that the gateway supports."""
 
     at: float
@@ -71,7 +71,7 @@ class LeaseKeeper:
         self._lease_s = lease_s
         self._clock = clock
         self._heard: dict[str, float] = {}
-        self._gateways: dict[str, _Heard] = {}
+        self._gateways: dict[str, _LastHeartbeat] = {}
         self._reports: dict[str, ZoneReport] = {}
         self._leading_since: float | None = None
         self.zones = ZoneTable(reads.view)
@@ -86,7 +86,7 @@ class LeaseKeeper:
         """
         self._require_leader()
         row, lease = self.admit(zone, gateway, level)
-        self._note(row, gateway, level, report, self._clock())
+        self._record_heartbeat(row, gateway, level, report, self._clock())
         if not row["live"]:
             await self._propose([row], live=True)
         return lease
@@ -102,9 +102,9 @@ class LeaseKeeper:
         now = self._clock()
         for zone, gateway, level, age_s, report in heartbeats:
             if (row := rows.get(zone)) is not None and "retired" not in row:
-                self._note(row, gateway, level, report, now - age_s)
+                self._record_heartbeat(row, gateway, level, report, now - age_s)
 
-    def _note(self, row: Zone, gateway: str, level: int, report: ZoneReport | None, at: float) -> None:
+    def _record_heartbeat(self, row: Zone, gateway: str, level: int, report: ZoneReport | None, at: float) -> None:
         """Record a heartbeat from time `at`, unless a later one is known: a relayed heartbeat may arrive out of
         order.
         """
@@ -115,7 +115,7 @@ class LeaseKeeper:
             if report is not None:
                 self._reports[zone] = report
         if gateway in row["gateways"] and (last is None or at >= last.at):
-            self._gateways[gateway] = _Heard(at, level)
+            self._gateways[gateway] = _LastHeartbeat(at, level)
 
     def zone_count(self) -> int:
         """Return the number of registered zones."""
@@ -161,17 +161,17 @@ class LeaseKeeper:
         self._require_leader()
         assert self._leading_since is not None
         now = self._clock()
-        found: dict[str, int | None] = {}
+        levels: dict[str, int | None] = {}
         for zone in self.zones.rows().values():
             if not zone["live"]:
                 continue
             for gateway in zone["gateways"]:
                 heard = self._gateways.get(gateway)
                 if heard is not None and now - heard.at <= self._lease_s:
-                    found[gateway] = heard.level
+                    levels[gateway] = heard.level
                 elif now - self._leading_since <= self._lease_s:
-                    found[gateway] = None
-        return found
+                    levels[gateway] = None
+        return levels
 
     def _require_leader(self) -> None:
         if not self._leads():

@@ -11,7 +11,7 @@ from raftreg.peer.peer import Peer
 from raftreg.state import first_release, tables
 from raftreg.state.schema import Command, Result
 
-_LOOK_S = 0.05
+_POLL_PERIOD_S = 0.05
 
 
 class LevelProposer:
@@ -31,7 +31,7 @@ class LevelProposer:
             if self._peer.raft.is_leader:
                 with suppress(errors.RegistryError):
                     await self.propose([])
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_PERIOD_S)
 
     async def propose(
         self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None

@@ -26,7 +26,9 @@ def admit(view: View, proposed: Sequence[Command]) -> None:
     if level >= tables.FEATURE_LEVEL:
         return
     needed = max(map(commands.level_of, proposed), default=1)
-    if needed <= level < WIDE_LEVEL and any(not _is_valid(one, level) and _is_valid(one, None) for one in proposed):
+    if needed <= level < WIDE_LEVEL and any(
+        not _is_valid(command, level) and _is_valid(command, None) for command in proposed
+    ):
         needed = WIDE_LEVEL
     if needed > level:
         raise errors.LevelNotInForce(

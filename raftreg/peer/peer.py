@@ -87,7 +87,7 @@ class Peer(Host):
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
         with closed_on_failure(store.close):
             super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
-        self.forecast = RoomForecast(self._room)
+        self.forecast = RoomForecast(self._free_space)
         self.time = RegistryTime(
             config.name,
             self.raft.clocks,
@@ -181,7 +181,7 @@ class Peer(Host):
             )
         return None
 
-    def _room(self) -> dict[str, int]:
+    def _free_space(self) -> dict[str, int]:
         limits = self.config.limits
         return {
             "limits.db_soft_limit_bytes": limits.db_soft_limit_bytes - self.store.used_bytes(),
@@ -215,7 +215,7 @@ class Peer(Host):
                 "founders": list(self.store.identity.peers),
                 "names": sorted(raft.status.voters),
                 "learners": sorted(raft.members.effect.learners),
-                "incarnations": {name: one.incarnation for name, one in raft.members.effect.members.items()},
+                "incarnations": {name: member.incarnation for name, member in raft.members.effect.members.items()},
                 "previous": list(self.store.identity.previous_peers),
                 "settled": raft.voters.settled,
             },

@@ -46,7 +46,7 @@ class RegistryTime:
         self._state_us = state_us
         self._has_applied_log = has_applied_log
         self._known: tuple[int, float] | None = None  # a registry time, and the monotonic time at which it held
-        self._from: Literal["median", "entries", "voters"] = "median"
+        self._source: Literal["median", "entries", "voters"] = "median"
         self._compared_at = float("-inf")
         self._entry_us = 0  # the timestamp of the latest entry at the last comparison
 
@@ -54,19 +54,19 @@ class RegistryTime:
         """Return the registry's time in microseconds since 1970. Call it at least once a second, so that it can
         continue from the moment when the clocks last agreed.
         """
-        if now() - self._compared_at > _COMPARED_S or self._from != "voters":
+        if now() - self._compared_at > _COMPARED_S or self._source != "voters":
             self._compare()
             self._compared_at = now()
-        return self._going_on_us()
+        return self._extrapolated_us()
 
     def may_date(self) -> bool:
         """Return whether a leader may timestamp a new entry. Unless the voters' clocks have agreed, it must first apply
         all older entries, to continue from the latest timestamp.
         """
         self.now_us()
-        return self._from == "voters" or self._has_applied_log()
+        return self._source == "voters" or self._has_applied_log()
 
-    def _going_on_us(self) -> int:
+    def _extrapolated_us(self) -> int:
         time_us, at = self._known or (self._wall_us(), now())
         return time_us + round((now() - at) * 1e6)
 
@@ -74,10 +74,10 @@ class RegistryTime:
         correction_s = self._clocks.correction_s()
         if correction_s is not None:
             self._known = (self._wall_us() + round(correction_s * 1e6), now())
-            self._from = "voters"
-        elif self._from != "voters" and (state_us := self._state_us()):
+            self._source = "voters"
+        elif self._source != "voters" and (state_us := self._state_us()):
             self._follow(state_us)
-        elif self._from == "median":
+        elif self._source == "median":
             self._known = self._wall_us() + round((self._clocks.middle_s() or 0.0) * 1e6), now()
 
     def _follow(self, state_us: int) -> None:
@@ -87,11 +87,11 @@ class RegistryTime:
         is_new = state_us != self._entry_us
         self._entry_us = state_us
         followed_us, at = self._known or (0, now())
-        if self._from == "median" or abs(state_us - followed_us) > (now() - at) * 1e6:
+        if self._source == "median" or abs(state_us - followed_us) > (now() - at) * 1e6:
             self._known = (state_us, now())
-            self._from = "entries"
-        elif is_new and abs(state_us - self._going_on_us()) < CLOCK_SKEW_MAX_S * 1e6:  # written just now
-            self._known = self._going_on_us(), now()
+            self._source = "entries"
+        elif is_new and abs(state_us - self._extrapolated_us()) < CLOCK_SKEW_MAX_S * 1e6:  # written just now
+            self._known = self._extrapolated_us(), now()
 
     def is_wrong_here(self) -> bool:
         """Return whether this peer's clock differs from the majority's by more than the allowed skew."""

@@ -7,9 +7,9 @@ from raftreg.raft.node import RaftNode
 
 def _unable(raft: RaftNode) -> tuple[list[str], list[str]]:
     """Return the disconnected voters, and the remaining voters that are recovering."""
-    away = [peer for peer in raft.others if not raft.is_connected(peer)]
-    present = (peer for peer in raft.status.voters if peer not in away)
-    return away, sorted(filter(raft.status.is_known_to_recover, present))
+    disconnected = [peer for peer in raft.others if not raft.is_connected(peer)]
+    present = (peer for peer in raft.status.voters if peer not in disconnected)
+    return disconnected, sorted(filter(raft.status.is_known_to_recover, present))
 
 
 def reaches_majority(raft: RaftNode) -> bool:
@@ -20,30 +20,36 @@ def reaches_majority(raft: RaftNode) -> bool:
 def why_no_leader(raft: RaftNode) -> str:
     """Return a message on what keeps the voters from electing a leader, as far as this peer knows."""
     voters = raft.status.voters
-    away, recovering = _unable(raft)
+    disconnected, recovering = _unable(raft)
     needed = len(voters) // 2 + 1
-    able = len(voters) - len(away) - len(recovering)
+    able = len(voters) - len(disconnected) - len(recovering)
     if not recovering or able >= needed:
         if able < needed:
-            return f"not connected with {', '.join(away)}. Start {needed - able} of them, or repair the links"
-        return f"not connected with {', '.join(away)}" if away else "all voters are connected, none is elected yet"
+            return f"not connected with {', '.join(disconnected)}. Start {needed - able} of them, or repair the links"
+        return (
+            f"not connected with {', '.join(disconnected)}"
+            if disconnected
+            else "all voters are connected, none is elected yet"
+        )
     why = (
         f"{', '.join(recovering)} can't vote before catching up with a leader (a disk is new, or older than what "
         f"it has acknowledged), and {needed} of {len(voters)} votes are needed"
     )
     recover = f"{raft.store.program.recover} with the peer whose log is the longest"
-    if able + len(away) >= needed:
-        return f"{why}. Start {', '.join(away)}; if that is impossible for good, stop all peers and run {recover}"
+    if able + len(disconnected) >= needed:
+        return (
+            f"{why}. Start {', '.join(disconnected)}; if that is impossible for good, stop all peers and run {recover}"
+        )
     return f"{why}. No leader can be elected any more: stop all peers and run {recover}"
 
 
 def why_recovery_waits(raft: RaftNode) -> str | None:
     """Return a message if this voter's recovery can't end because other voters are unreachable, or else None."""
-    away = [peer for peer in raft.others if not raft.is_connected(peer)]
-    if not raft.recovering or not away:
+    disconnected = [peer for peer in raft.others if not raft.is_connected(peer)]
+    if not raft.recovering or not disconnected:
         return None
     return (
         f"{raft.name} doesn't vote before every other voter has confirmed the leader, and it can't reach "
-        f"{', '.join(away)}: see whether {'it runs' if len(away) == 1 else 'they run'}, and the network. "
-        f"`{raft.store.program.name} peer remove NAME` leaves out one that is lost for good"
+        f"{', '.join(disconnected)}: see whether {'it runs' if len(disconnected) == 1 else 'they run'}, and the "
+        f"network. `{raft.store.program.name} peer remove NAME` leaves out one that is lost for good"
     )

@@ -209,13 +209,13 @@ class TickLoop:
         """
         pause = threading.Event()
         seen = None
-        looks = 0
+        checks = 0
         while self._loop is not None:
             pause.wait(self._tick_max_s / _WATCHDOG_PERIODS)
             started = self._started_at
-            looks = looks + 1 if started is not None and started == seen else 0
+            checks = checks + 1 if started is not None and started == seen else 0
             seen = started
-            if started is None or looks < _WATCHDOG_PERIODS:
+            if started is None or checks < _WATCHDOG_PERIODS:
                 continue
             if time.monotonic() - started > self._tick_max_s:
                 self._fatal(f"a tick has taken more than {self._tick_max_s} s; the disk does not answer")

@@ -95,7 +95,7 @@ class VoterChanges:
         recovers = self._raft.status.is_known_to_recover(name)
         return behind is not None and behind <= CAUGHT_UP_ENTRIES and acknowledged and not recovers
 
-    def _may_answer_yet(self, name: str) -> bool:
+    def _awaits_first_response(self, name: str) -> bool:
         """Return whether this leader still awaits the first acknowledgement of a connected voter that is not
         recovering.
         """
@@ -109,7 +109,7 @@ class VoterChanges:
 
         Raises BadRequest, Conflict, and what `_change` raises.
         """
-        members = self._of_leader()
+        members = self._require_changeable_membership()
         _check_addresses(raft, None if self._is_group and not api else api)
         known = self.members().get(name)
         if known is not None and (known["raft"], known["api"]) == (raft, api):
@@ -131,7 +131,7 @@ class VoterChanges:
 
     async def promote(self, name: str) -> None:
         """Make a learner a voter. Raises NotFound, Unavailable until it has caught up, Conflict without a quorum."""
-        members = self._of_leader()
+        members = self._require_changeable_membership()
         member = self._member(name)
         if member.votes:
             return
@@ -160,7 +160,7 @@ class VoterChanges:
 
         Raises NotFound, NotLeader with the successor, Conflict if the others would have no quorum.
         """
-        members = self._of_leader()
+        members = self._require_changeable_membership()
         if name not in members.members and name in members.removed:
             return
         member = self._member(name)
@@ -176,7 +176,7 @@ class VoterChanges:
 
     async def move(self, name: str, raft: str, api: str) -> None:
         """Change the addresses of a voter or learner. Raises NotFound, BadRequest."""
-        members = self._of_leader()
+        members = self._require_changeable_membership()
         member = self._member(name)
         _check_addresses(raft, None if self._is_group and not api else api)
         self._check_free(name, raft, api)
@@ -191,7 +191,7 @@ class VoterChanges:
         """
         return max(self._raft.journal.last_index, members.incarnation(name)) + 1
 
-    def _of_leader(self) -> Membership:
+    def _require_changeable_membership(self) -> Membership:
         """Return the current membership as the base of a change. Raises NotLeader, or Unavailable while another change
         is pending.
         """
@@ -208,14 +208,15 @@ class VoterChanges:
 
     async def _confirm_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
         """Wait until a quorum of the membership `wanted` has responded to a new heartbeat, since the link to a voter
-        that has just failed still looks open. Raises NoQuorum, Conflict and the errors of `_of_leader`.
+        that has just failed still looks open. Raises NoQuorum, Conflict and the errors of
+        `_require_changeable_membership`.
         """
         reads = self._raft.reads
         name = self._raft.name
         next_round = reads.round + 1
         deadline = now() + self._peer.limits.propose_deadline_s
         while True:
-            able = self._able(wanted, promoted, away)
+            able = self._available_voters(wanted, promoted, away)
             silent = sorted(
                 voter for voter in able if voter not in (name, promoted) and reads.echoed(voter) < next_round
             )
@@ -224,9 +225,9 @@ class VoterChanges:
             if now() >= deadline:
                 raise errors.NoQuorum(f"{name} leads, and gets no response from {', '.join(silent)}")
             await asyncio.sleep(self._peer.timing.tick_s)
-            self._of_leader()
+            self._require_changeable_membership()
 
-    def _able(self, wanted: Membership, promoted: str | None, away: str | None) -> set[str]:
+    def _available_voters(self, wanted: Membership, promoted: str | None, away: str | None) -> set[str]:
         """Return the voters of `wanted` that are connected and up to date, except `away`. Raises Conflict if they are
         no quorum, or NoQuorum if outstanding responses may still complete it.
         """
@@ -237,7 +238,7 @@ class VoterChanges:
         }
         needed = len(wanted.voters) // 2 + 1
         missing = sorted(wanted.voters - able)
-        unheard = [voter for voter in missing if self._may_answer_yet(voter)]
+        unheard = [voter for voter in missing if self._awaits_first_response(voter)]
         if len(able) < needed <= len(able) + len(unheard):
             raise errors.NoQuorum(f"{self._raft.name} leads, and waits for the first answer of {', '.join(unheard)}")
         if len(able) < needed:

@@ -16,23 +16,23 @@ class AppendWindow:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._under_way: dict[str, deque[tuple[int, int]]] = defaultdict(deque)
+        self._in_flight: dict[str, deque[tuple[int, int]]] = defaultdict(deque)
         self._bytes: dict[str, int] = defaultdict(int)
 
     def cut(self, peer: str, entries: list[LogEntry]) -> list[LogEntry]:
         """Return the leading entries that fit into the peer's window. The first entry is always included, because the
         size of an entry has its own limit.
         """
-        room = self._bytes_max - self._bytes[peer]
+        free_bytes = self._bytes_max - self._bytes[peer]
         for count, entry in enumerate(entries):
-            room -= len(entry.command)
-            if room < 0:
+            free_bytes -= len(entry.command)
+            if free_bytes < 0:
                 return entries[: max(count, 1)]
         return entries
 
     def sent(self, peer: str, entries: list[LogEntry]) -> None:
         size = sum(len(entry.command) for entry in entries)
-        self._under_way[peer].append((entries[-1].log_index, size))
+        self._in_flight[peer].append((entries[-1].log_index, size))
         self._bytes[peer] += size
 
     def is_full(self, peer: str) -> bool:
@@ -40,15 +40,15 @@ class AppendWindow:
 
     def answered(self, peer: str, index: int) -> None:
         """Remove the batches up to log index `index` from the window of a peer that has acknowledged them."""
-        under_way = self._under_way[peer]
-        while under_way and under_way[0][0] <= index:
-            self._bytes[peer] -= under_way.popleft()[1]
+        in_flight = self._in_flight[peer]
+        while in_flight and in_flight[0][0] <= index:
+            self._bytes[peer] -= in_flight.popleft()[1]
 
     def forget(self, peer: str) -> None:
         """Empty a peer's window, because its entries in flight are lost or will be sent again."""
-        self._under_way.pop(peer, None)
+        self._in_flight.pop(peer, None)
         self._bytes.pop(peer, None)
 
     def forget_all(self) -> None:
-        self._under_way.clear()
+        self._in_flight.clear()
         self._bytes.clear()

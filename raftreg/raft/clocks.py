@@ -19,11 +19,11 @@ from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import ClockQuestion, ClockReply
 from raftreg.raft.status import Status
 
-_ASK_PERIOD_S = 1.0
+_REQUEST_PERIOD_S = 1.0
 # After this time a less accurate measurement may replace an older one; clocks drift by a few milliseconds meanwhile.
 _KEPT_S = 60.0
 # How long the last measurement of an unreachable voter stays valid.
-_AWAY_KEPT_S = 3600.0
+_UNREACHABLE_KEPT_S = 3600.0
 
 
 class Skew(NamedTuple):
@@ -33,7 +33,7 @@ class Skew(NamedTuple):
     error_s: float
 
 
-class _Measured(NamedTuple):
+class _Measurement(NamedTuple):
     """One measurement of another voter's wall clock.
 
     `at_zero_s` is that clock's reading when our monotonic clock showed 0, so a step of our own wall clock is not
@@ -55,7 +55,7 @@ class Clocks:
         self._status = status
         self._mailbox = mailbox
         self._wall_us = wall_us
-        self._measured: dict[str, _Measured] = {}
+        self._measured: dict[str, _Measurement] = {}
         self._asked_at = float("-inf")
         mailbox.register("clock", self._on_question)
         mailbox.register("clock_reply", self._on_reply)
@@ -63,7 +63,7 @@ class Clocks:
     # -- measurements ---------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        if now() - self._asked_at >= _ASK_PERIOD_S:
+        if now() - self._asked_at >= _REQUEST_PERIOD_S:
             self._asked_at = now()
             for voter in self._status.connected:
                 self.ask(voter)
@@ -83,7 +83,7 @@ class Clocks:
         at = now()
         if not 0 <= at - asked_at < _KEPT_S:
             return
-        new = _Measured(message["time_us"] / 1e6 - (asked_at + at) / 2, (at - asked_at) / 2, at)
+        new = _Measurement(message["time_us"] / 1e6 - (asked_at + at) / 2, (at - asked_at) / 2, at)
         old = self._measured.get(voter)
         if (
             old is None
@@ -102,7 +102,7 @@ class Clocks:
         return {
             voter: Skew(measured.at_zero_s + at - wall_s, measured.error_s)
             for voter, measured in self._measured.items()
-            if at - measured.at < _AWAY_KEPT_S and self._status.is_voter(voter)
+            if at - measured.at < _UNREACHABLE_KEPT_S and self._status.is_voter(voter)
         }
 
     def majority(self) -> Skew | None:
@@ -162,5 +162,5 @@ class Clocks:
         }
 
 
-def _differ(one: Skew, other: Skew) -> bool:
-    return abs(one.ahead_s - other.ahead_s) > CLOCK_SKEW_MAX_S + one.error_s + other.error_s
+def _differ(first: Skew, second: Skew) -> bool:
+    return abs(first.ahead_s - second.ahead_s) > CLOCK_SKEW_MAX_S + first.error_s + second.error_s

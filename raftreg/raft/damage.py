@@ -22,7 +22,7 @@ from raftreg.raft.status import Status
 logger = logging.getLogger(__name__)
 
 # Interval between requests for permission to stop. The decision depends on links and logs, which change meanwhile.
-_ASK_PERIOD_S = 1.0
+_REQUEST_PERIOD_S = 1.0
 
 
 class Damage:
@@ -45,7 +45,7 @@ class Damage:
         self._suspects: frozenset[str] = frozenset()
         self._reported: dict[str, str] = {}
         self._stopping_peers: set[str] = set()
-        self._ask_at = float("-inf")
+        self._next_request_at = float("-inf")
         self._may_stop = False
         self._stopping_since: float | None = None
         mailbox.register("damage", self._on_damage)
@@ -93,7 +93,7 @@ class Damage:
         self._stopping_peers.clear()
         self._reported.clear()
         self._suspects = frozenset()
-        self._ask_at = float("-inf")
+        self._next_request_at = float("-inf")
 
     # -- stopping -------------------------------------------------------------------------------------------------
 
@@ -104,11 +104,11 @@ class Damage:
             self._leave(self.found, self._stopping_since)
         elif self._may_stop:
             self._stop(self.found)
-        elif now() >= self._ask_at:
-            self._ask_at = now() + _ASK_PERIOD_S
-            self._ask(self.found)
+        elif now() >= self._next_request_at:
+            self._next_request_at = now() + _REQUEST_PERIOD_S
+            self._request_stop(self.found)
 
-    def _ask(self, reason: str) -> None:
+    def _request_stop(self, reason: str) -> None:
         status = self._status
         if status.is_leader:
             if self.may_stop(status.name, status.applied):
@@ -124,10 +124,10 @@ class Damage:
         status = self._status
         if peer != status.name and not status.is_voter(peer):
             return True
-        away = self._stopping_peers | self._suspects | {peer}
-        good = [other for other in status.others if other not in away and status.holds(other, index)]
-        own = status.name not in away and self.found is None
-        return len(good) + own > (len(status.others) + 1) // 2
+        excluded = self._stopping_peers | self._suspects | {peer}
+        good = [other for other in status.others if other not in excluded and status.holds(other, index)]
+        counts_itself = status.name not in excluded and self.found is None
+        return len(good) + counts_itself > (len(status.others) + 1) // 2
 
     def _stop(self, reason: str) -> None:
         """Mark the store as corrupt with this tick's commit. The process ends in a later tick, after this tick's

@@ -88,7 +88,7 @@ class _Checkpoint:
 
 
 @dataclass(frozen=True)
-class _Question:
+class _DigestRequest:
     """A leader's pending request for this peer's digest at a log index."""
 
     leader: str
@@ -133,7 +133,7 @@ class Digests:
         self._kept_max = limits.digests_kept_max
         self._noted: dict[int, str] = {}
         self._wanted: set[int] = set()
-        self._question: _Question | None = None
+        self._question: _DigestRequest | None = None
         self._generation = status.store.generation
         self._checkpoint: _Checkpoint | None = None
         self._begin_at = now() + period_s
@@ -141,7 +141,7 @@ class Digests:
         self.compared_index = 0
         self.mismatches = 0
         self.note_at = NEVER
-        self._plan(status.applied)
+        self._plan_next_digest(status.applied)
         mailbox.register("digest_wanted", self._on_wanted)
         mailbox.register("digest", self._on_digest)
         mailbox.register("digest_verdict", self._on_verdict)
@@ -153,7 +153,7 @@ class Digests:
         """Record the state's digest for `index`, and send it to the leader if requested. `index` must be the last
         applied entry.
         """
-        self._plan(index)
+        self._plan_next_digest(index)
         if (digest := self.now()) is None:
             return
         self._noted[index] = digest
@@ -162,7 +162,7 @@ class Digests:
         if self._question is not None and self._question.index == index:
             self._reply(self._question)
 
-    def _plan(self, applied: int) -> None:
+    def _plan_next_digest(self, applied: int) -> None:
         if self._checks is not None:
             self._wanted = {index for index in self._wanted if index > applied}
             self.note_at = min([(applied // self._every + 1) * self._every, *self._wanted])
@@ -178,7 +178,7 @@ class Digests:
             self.note(index)
         elif index > applied and len(self._wanted) < _WANTED_MAX:
             self._wanted.add(index)
-            self._plan(applied)
+            self._plan_next_digest(applied)
 
     def noted(self) -> dict[int, str]:
         """Return the recorded digests by log index, in ascending order."""
@@ -202,12 +202,12 @@ class Digests:
             self._generation = self._status.store.generation
             self._noted.clear()
             self._question = None
-            self._plan(self._status.applied)
+            self._plan_next_digest(self._status.applied)
         if self._status.is_leader and now() >= self._begin_at:
             self._begin_at = now() + self._period_s
             self._conclude()
             if self._status.others or self._linked():
-                self._open()
+                self._start_comparison()
 
     def _reset(self) -> None:
         self._checkpoint = self._question = None
@@ -215,7 +215,7 @@ class Digests:
     def _linked(self) -> list[str]:
         return [*sorted(self._status.connected), *self._status.observers]
 
-    def _open(self) -> None:
+    def _start_comparison(self) -> None:
         assert self.version is not None
         index = self._due_index()
         self.want(index)
@@ -240,12 +240,12 @@ class Digests:
         checkpoint = self._checkpoint
         if checkpoint is None or checkpoint.announced:
             return
-        agreed = majority_digest(checkpoint.counting, self._voters) is not None
+        agreed = majority_digest(checkpoint.counting, self._voter_count) is not None
         if agreed or len(set(checkpoint.counting.values())) > 1:
             self._announce(checkpoint)
 
     @property
-    def _voters(self) -> int:
+    def _voter_count(self) -> int:
         """The number of voters."""
         return len(self._status.voters)
 
@@ -260,13 +260,13 @@ class Digests:
         """Handle the leader's request for the digest at a log index: reply now, or once that entry is applied."""
         if not self._is_from_leader(peer, message):
             return
-        self._question = _Question(peer, message["index"], message["term"])
+        self._question = _DigestRequest(peer, message["index"], message["term"])
         if message["index"] in self._noted:
             self._reply(self._question)
         else:
             self.want(message["index"])
 
-    def _reply(self, question: _Question) -> None:
+    def _reply(self, question: _DigestRequest) -> None:
         assert self.version is not None
         self._question = None
         reply = DigestReply(
@@ -294,14 +294,14 @@ class Digests:
         return self._status.is_voter(peer) and peer not in self._status.recovering_peers
 
     def _examine(self, checkpoint: _Checkpoint) -> None:
-        right = majority_digest(checkpoint.counting, self._voters)
+        right = majority_digest(checkpoint.counting, self._voter_count)
         answers = {**checkpoint.counting, **checkpoint.others}
         deviating = frozenset(peer for peer, digest in answers.items() if right is not None and digest != right)
         new = deviating - checkpoint.deviating
         if right is not None:
             checkpoint.deviating = deviating
             self._damage.suspect(deviating)
-        if new or (len(checkpoint.counting) == self._voters and not checkpoint.announced):
+        if new or (len(checkpoint.counting) == self._voter_count and not checkpoint.announced):
             self._announce(checkpoint)
 
     def _announce(self, checkpoint: _Checkpoint) -> None:
@@ -331,7 +331,7 @@ class Digests:
             self._compare(message["index"], digests)
 
     def _compare(self, index: int, digests: Mapping[str, str]) -> None:
-        right = majority_digest(digests, self._voters)
+        right = majority_digest(digests, self._voter_count)
         own = self._noted.get(index)
         if right is None and len(set(digests.values())) == 1:
             return  # the leader counts fewer voters: the last change has not arrived here yet
@@ -365,8 +365,8 @@ def _differing(peers: Iterable[str]) -> str:
 
 
 def _disagreement(index: int, digests: Mapping[str, str], scrub: str) -> str:
-    said = ", ".join(f"{peer}={digest[:_SHORT]}" for peer, digest in sorted(digests.items()))
+    reported = ", ".join(f"{peer}={digest[:_SHORT]}" for peer, digest in sorted(digests.items()))
     return (
-        f"the digests at index {index} differ and no majority of the voters agrees ({said}): no peer stops; bring all "
-        f"peers up and {scrub}"
+        f"the digests at index {index} differ and no majority of the voters agrees ({reported}): no peer stops; "
+        f"bring all peers up and {scrub}"
     )

@@ -65,7 +65,7 @@ class Elections:
         self.lacks_pre_vote = not (may_stand or core.transfer_in_progress or is_alone)
         if status.is_leader or not self.lacks_pre_vote or core.election_deadline >= now():
             return
-        self._wait_again()
+        self._restart_election_timeout()
         if self._voters.term_floor > status.term:
             core.adopt_term(self._voters.term_floor)
         if not status.may_stand() or not self._voters.may_stand() or self._leaves_it_to_others():
@@ -83,7 +83,7 @@ class Elections:
             self._clocks.ask(peer)
             self._mailbox.say(peer, question)
 
-    def _wait_again(self) -> None:
+    def _restart_election_timeout(self) -> None:
         timeout_s = random.uniform(self._pace.election_min_s, self._pace.election_max_s)
         self._status.core.set_election_deadline(now() + timeout_s)
 
@@ -97,7 +97,7 @@ class Elections:
             return
         if peer == status.core.leader and not status.core.transfer_in_progress:
             status.heard_leader()
-            self._wait_again()
+            self._restart_election_timeout()
         elif status.is_leader and status.is_voter(peer) and peer not in status.recovering_peers:
             status.core.set_heard_from(peer, now())
 

@@ -110,14 +110,14 @@ def decide(
         if answer.scope != own.scope:
             return f"{other} is configured as {answer.scope}, and {name} as {own.scope}: correct one of them"
     if len(with_data) + bool(stores) > 1:
-        return _rivals(with_data, sorted(stores), program)
+        return _describe_conflicting_data(with_data, sorted(stores), program)
     if stores:
-        return _joining(name, own, stores, silent, program)
+        return _decide_join(name, own, stores, silent, program)
     for other, answer in empty.items():
         if answer.names != own.names:
             return f"{other} lists [{', '.join(answer.names)}], but {name} [{', '.join(own.names)}]: correct one list"
     if silent:
-        return f"a new {program.whole} needs all of its peers, and {_unanswered(silent)}"
+        return f"a new {program.whole} needs all of its peers, and {_describe_unreachable(silent)}"
     founder = (with_data or own.names)[0]
     if founder != name:
         return f"all peers are empty, and {founder} founds the {program.whole}"
@@ -130,7 +130,7 @@ def decide(
     return Found(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
 
 
-def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
+def _describe_conflicting_data(with_data: list[str], running: list[str], program: Program) -> str:
     """Return the error message for several peers that each have their own data for the cluster."""
     first = with_data[0]
     others = ", ".join([*with_data[1:], *running])
@@ -146,14 +146,17 @@ def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
     )
 
 
-def _joining(
+def _decide_join(
     name: str, own: Empty, stores: Mapping[str, Standing], silent: Mapping[str, str], program: Program
 ) -> Join | str:
     """Return how this voter joins the cluster of the running peers in `stores`, or the reason why it cannot yet."""
-    if len({one.identity.cluster_id for one in stores.values()}) > 1:
-        found = ", ".join(f"{other} of {one.identity.cluster_id}" for other, one in sorted(stores.items()))
-        return f"peers of several {program.whole}s answer ({found}): correct the list of peers"
-    newest = max(stores.values(), key=lambda one: (one.identity.epoch, one.identity.membership_generation, one.commit))
+    if len({standing.identity.cluster_id for standing in stores.values()}) > 1:
+        clusters = ", ".join(f"{other} of {standing.identity.cluster_id}" for other, standing in sorted(stores.items()))
+        return f"peers of several {program.whole}s answer ({clusters}): correct the list of peers"
+    newest = max(
+        stores.values(),
+        key=lambda standing: (standing.identity.epoch, standing.identity.membership_generation, standing.commit),
+    )
     membership = newest.membership
     member = membership.members.get(name)
     if member is None:
@@ -167,7 +170,9 @@ def _joining(
     identity = replace(newest.identity, peer=name, observer=False, joined=joined, incarnation=member.incarnation)
     if not member.votes:
         return _as_learner(Join(identity, membership, recovering=False), member, stores, silent)
-    is_first = all(own.disk in one.identity.first_disks and not one.remembers_asker for one in stores.values())
+    is_first = all(
+        own.disk in standing.identity.first_disks and not standing.remembers_asker for standing in stores.values()
+    )
     return Join(identity, membership, recovering=joined or not is_first)
 
 
@@ -184,5 +189,5 @@ def _as_learner(join: Join, member: Member, stores: Mapping[str, Standing], sile
     return join
 
 
-def _unanswered(silent: Mapping[str, str]) -> str:
+def _describe_unreachable(silent: Mapping[str, str]) -> str:
     return "; ".join(f"{other} does not answer ({why})" for other, why in sorted(silent.items()))

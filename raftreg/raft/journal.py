@@ -51,9 +51,9 @@ class Journal:
         self.members_entries = entries
         self._members_changed = True
         if self._log and not self._stash:
-            self._tell_members()
+            self._notify_members_listeners()
 
-    def _tell_members(self) -> None:
+    def _notify_members_listeners(self) -> None:
         if self._members_changed:
             self._members_changed = False
             for listener in self._members_listeners:
@@ -149,7 +149,7 @@ class Journal:
         """
         if self._stash:
             self._restore()
-        self._tell_members()
+        self._notify_members_listeners()
 
     def _restore(self) -> None:
         if self._log and self._stash[0].log_index != self._log[-1].log_index + 1:

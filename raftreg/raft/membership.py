@@ -117,17 +117,21 @@ def decode(content: object, identity: Identity, index: int | None = None) -> Mem
     `identity`. For a log entry, pass its `index`, which replaces the encoded one.
     """
     try:
-        epoch, generation, at, members, removed = msgpack.unpackb(content)
+        epoch, generation, encoded_index, members, removed = msgpack.unpackb(content)
         decoded = {name: Member(*fields) for name, fields in members.items()}
         kinds = {tuple(map(type, (name, *member))) for name, member in decoded.items()}
-        numbers = {type(number) for number in (at, *removed.values())}
+        numbers = {type(number) for number in (encoded_index, *removed.values())}
     except (TypeError, ValueError, AttributeError):
         return None
     if (epoch, generation) != (identity.epoch, identity.membership_generation):
         return None
-    if kinds != {(str, str, str, bool, int)} or numbers != {int} or not any(one.votes for one in decoded.values()):
+    if (
+        kinds != {(str, str, str, bool, int)}
+        or numbers != {int}
+        or not any(member.votes for member in decoded.values())
+    ):
         return None
-    return Membership(at if index is None else index, decoded, removed)
+    return Membership(encoded_index if index is None else index, decoded, removed)
 
 
 class Members:
@@ -145,17 +149,17 @@ class Members:
         self._listeners: list[Callable[[], None]] = []
         self._commit_listeners: list[Callable[[Membership], None]] = []
         self.effect = self._last()
-        journal.on_members(self._follow)
+        journal.on_members(self._update_effect)
 
     def _last(self) -> Membership:
         """Return the last membership in the log, or the committed membership if that is newer."""
         for entry in reversed(self._journal.members_entries):
-            found = decode(entry.command[1:], self._store.identity, entry.log_index)
-            if found is not None and found.index > self.committed.index:
-                return found
+            membership = decode(entry.command[1:], self._store.identity, entry.log_index)
+            if membership is not None and membership.index > self.committed.index:
+                return membership
         return self.committed
 
-    def _follow(self) -> None:
+    def _update_effect(self) -> None:
         effect = self._last()
         if effect != self.effect:
             self.effect = effect
@@ -194,7 +198,7 @@ class Members:
             for listener in self._commit_listeners:
                 listener(before)
             self._store.put_members(encode(committed, self._store.identity))
-            self._follow()
+            self._update_effect()
 
     def encoded(self) -> bytes:
         """Return the committed membership, serialized for other peers."""
@@ -215,7 +219,9 @@ def logged_addresses(store: Store) -> dict[str, tuple[str, str]]:
     them.
     """
     members = Members(store, Journal(store)).effect.members
-    return {name: (one.raft, one.api.split("://")[-1].rstrip("/")) for name, one in members.items() if one.raft}
+    return {
+        name: (member.raft, member.api.split("://")[-1].rstrip("/")) for name, member in members.items() if member.raft
+    }
 
 
 def entry_of(membership: Membership, identity: Identity) -> bytes:

@@ -104,11 +104,11 @@ class MembershipChanges:
             self._status.core.step_down()
 
     def _committed(self, before: Membership) -> None:
-        now_in = self._members.committed
-        learners = f"; learners: {', '.join(sorted(now_in.learners))}" if now_in.learners else ""
-        logger.info("log index %d: the voters are %s%s", now_in.index, ", ".join(sorted(now_in.voters)), learners)
+        committed = self._members.committed
+        learners = f"; learners: {', '.join(sorted(committed.learners))}" if committed.learners else ""
+        logger.info("log index %d: the voters are %s%s", committed.index, ", ".join(sorted(committed.voters)), learners)
         for name in before.members:
-            if name not in now_in.members or now_in.incarnation(name) != before.incarnation(name):
+            if name not in committed.members or committed.incarnation(name) != before.incarnation(name):
                 self._positions.forget(name)
         # Others may not be linked with the leader, or not know where it is.
         for peer in (*self._status.connected, *self._status.observers):

@@ -61,7 +61,7 @@ from raftreg.storage.view import View
 
 logger = logging.getLogger(__name__)
 
-_HELP_PERIOD_S = 1.0
+_SHARE_PERIOD_S = 1.0
 _IDLE_COMMIT_S = 1.0
 # Timers count milliseconds, and may run out a little before their time.
 _TIMER_SLACK_S = 0.001
@@ -70,7 +70,7 @@ _REST_HEARTBEATS = 1.5
 # The largest increase of the term by one message; a century of elections needs less. Terms never fall, so one wrong
 # message near the largest number would end all elections. A voter approaches a much higher term in steps.
 _TERM_STEP_MAX = 1 << 32
-_RAISING = frozenset(("append_entries", "request_vote", "term"))
+_TERM_RAISING_TYPES = frozenset(("append_entries", "request_vote", "term"))
 
 
 class Apply(Protocol):
@@ -115,7 +115,7 @@ class RaftNode:
         self._inbox: list[tuple[str, Message]] = []
         self._was_leader = False
         self._completed: Completions = []
-        self._helped_at = float("-inf")
+        self._shared_at = float("-inf")
         self._take_entries_listeners: list[Callable[[], None]] = []
         self._leadership_listeners: list[Callable[[bool], None]] = []
         self._commit_listeners: list[Callable[[float], None]] = []
@@ -382,7 +382,7 @@ class RaftNode:
         if self.is_leader and self.membership_changes.none_pending():
             self.recovery.tell_goals(self.reads.echoed)
         self._finish_recovery()
-        self._help_others()
+        self._share_positions_and_goals()
         self.clocks.tick()
         self._pace_reports.tick()
 
@@ -476,7 +476,7 @@ class RaftNode:
             logger.warning("malformed %r message from %s ignored", message.get("type"), peer)
         elif not self._accepts(peer, message["type"]):
             logger.warning("%s from %s ignored", message["type"], peer)
-        elif message["type"] in _RAISING and message["term"] > self.term + _TERM_STEP_MAX:
+        elif message["type"] in _TERM_RAISING_TYPES and message["term"] > self.term + _TERM_STEP_MAX:
             logger.warning("%s from %s ignored: term %d after %d", message["type"], peer, message["term"], self.term)
             self.core.adopt_term(self.term + _TERM_STEP_MAX)
         elif self._mailbox.handle(peer, message):
@@ -579,13 +579,13 @@ class RaftNode:
             self.core.vote_for(leader)
             self.voters.settle_on_own_log()
 
-    def _help_others(self) -> None:
+    def _share_positions_and_goals(self) -> None:
         """As leader, once a second, send all voters' log positions to the voters, and set the index that each
         recovering voter must reach.
         """
-        if not self.is_leader or now() - self._helped_at < _HELP_PERIOD_S:
+        if not self.is_leader or now() - self._shared_at < _SHARE_PERIOD_S:
             return
-        self._helped_at = now()
+        self._shared_at = now()
         self._position_reports.tell()
         if self.membership_changes.none_pending():
             self.recovery.set_goals(self.reads.round + 1, self.reads.committed())

@@ -94,10 +94,10 @@ class Observers:
             message["entries"] = []
             return False
         entries = message["entries"]
-        room = self._room(name)
+        sendable_bytes = self._sendable_bytes(name)
         kept = 0
-        while kept < len(entries) and room > 0:
-            room -= len(entries[kept][0])
+        while kept < len(entries) and sendable_bytes > 0:
+            sendable_bytes -= len(entries[kept][0])
             observer.allowance -= len(entries[kept][0])
             kept += 1
         if kept == len(entries):
@@ -105,7 +105,7 @@ class Observers:
         message["entries"] = entries[:kept]
         return True
 
-    def _room(self, name: str) -> float:
+    def _sendable_bytes(self, name: str) -> float:
         """Return the bytes that an observer's rate limit and send buffer still allow. Any positive value admits another
         entry, so that an entry of any size gets through.
         """

@@ -21,18 +21,18 @@ class PaceReports:
         self._status = status
         self._mailbox = mailbox
         self._pace = pace
-        self._told_at = float("-inf")
-        self._told_s = 0.0
+        self._reported_at = float("-inf")
+        self._reported_s = 0.0
         mailbox.register("pace", self._on_report)
 
     def tick(self) -> None:
         """Send a report to the connected voters once a second, and at once when disk commits have become much
         slower.
         """
-        much_slower = self._pace.slowest_s > 2 * self._told_s + _SLOWER_MIN_S
-        if much_slower or now() - self._told_at >= _PERIOD_S:
-            self._told_at = now()
-            self._told_s = self._pace.slowest_s
+        much_slower = self._pace.slowest_s > 2 * self._reported_s + _SLOWER_MIN_S
+        if much_slower or now() - self._reported_at >= _PERIOD_S:
+            self._reported_at = now()
+            self._reported_s = self._pace.slowest_s
             for voter in self._status.connected:
                 self.tell(voter)
 

@@ -36,6 +36,8 @@ class PositionReports:
             return  # only the leader knows them; wrong positions would keep voters in recovery forever
         if all(is_position(position) for position in message["positions"].values()):
             others = status.voters - {status.name}
-            self._positions.merge({name: Position(*at) for name, at in message["positions"].items() if name in others})
+            self._positions.merge(
+                {name: Position(*fields) for name, fields in message["positions"].items() if name in others}
+            )
         else:
             logger.warning("malformed positions from %s ignored", peer)

@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 # The retry interval when the disk is too full for a copy. The check is cheap, and if the majority needs the lagging
 # peer, no write is committed until the copy is sent.
-_LOOK_AGAIN_S = 1.0
+_FULL_DISK_RETRY_S = 1.0
 
 
 @dataclass
@@ -188,15 +188,15 @@ class SpoolKeeper:
         missing = self._store.used_bytes() + self._limits.disk_reserve_bytes - self._store.free_disk_bytes()
         if missing > 0:
             why = f"the disk lacks {missing / 1e6:,.0f} MB for the copy of a snapshot that a peer waits for"
-            self.fail(why, retry_s=_LOOK_AGAIN_S)
+            self.fail(why, retry_s=_FULL_DISK_RETRY_S)
             return
         spool = self._spool = Spool(self._directory / f"{index}-{random.randbytes(4).hex()}", now())
         if self._threaded and self._copy_module is not None:
-            self._copy_beside(spool, self._copy_module, chunk_bytes)
+            self._copy_in_subprocess(spool, self._copy_module, chunk_bytes)
         else:
-            self._copy_here(spool, index, chunk_bytes)
+            self._copy_inline(spool, index, chunk_bytes)
 
-    def _copy_beside(self, spool: Spool, module: str, chunk_bytes: int) -> None:
+    def _copy_in_subprocess(self, spool: Spool, module: str, chunk_bytes: int) -> None:
         try:
             spool.copy = CopyProcess(
                 self._store.data_dir,
@@ -208,7 +208,7 @@ class SpoolKeeper:
         except OSError as error:
             self.fail(f"no process can be started that copies a snapshot: {error}")
 
-    def _copy_here(self, spool: Spool, index: int, chunk_bytes: int) -> None:
+    def _copy_inline(self, spool: Spool, index: int, chunk_bytes: int) -> None:
         limits = self._limits
         reader = self._store.begin_read()
         try:
@@ -221,7 +221,7 @@ class SpoolKeeper:
                 checked_rows=self._checked_rows,
             )
             spool.read_header()
-            self._copied(spool)
+            self._mark_complete(spool)
         except DamagedRecord as error:
             self._found_damage(str(error))
         except Exception as error:
@@ -256,9 +256,9 @@ class SpoolKeeper:
             self.fail(f"copying a snapshot failed: {error}")
             return
         if succeeded:
-            self._copied(spool)
+            self._mark_complete(spool)
 
-    def _copied(self, spool: Spool) -> None:
+    def _mark_complete(self, spool: Spool) -> None:
         spool.copy = None
         spool.complete = True
         spool.used_at = now()

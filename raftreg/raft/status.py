@@ -35,7 +35,7 @@ class Status:
         """
         self.recovering = store.recovering()
         self.recovering_peers: set[str] = set()
-        self._said_to_recover: set[str] = set()
+        self._reported_recovering: set[str] = set()
         self._others: tuple[Membership | None, tuple[str, ...]] = None, ()
         self._pace = pace
         self._leader_heard_at = float("-inf")
@@ -127,7 +127,7 @@ class Status:
         """Return whether a voter is recovering. For another voter this relies on its latest report, sent once a second,
         and is meant for status output and operators' changes.
         """
-        return self.recovering if voter == self.name else voter in self._said_to_recover
+        return self.recovering if voter == self.name else voter in self._reported_recovering
 
     # -- changes --------------------------------------------------------------------------------------------------
 
@@ -155,9 +155,9 @@ class Status:
     def note_recovery(self, voter: str, recovering: bool) -> None:
         """Record a connected voter's report of whether it is recovering."""
         if recovering:
-            self._said_to_recover.add(voter)
+            self._reported_recovering.add(voter)
         else:
-            self._said_to_recover.discard(voter)
+            self._reported_recovering.discard(voter)
 
     def begin_recovery(self) -> None:
         """Mark this voter as recovering, so that it neither votes nor stands for election. The mark is durable with the

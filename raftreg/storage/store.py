@@ -328,8 +328,8 @@ class Store:
         return int(row[1]), int(row[2]), int(row[3])
 
     def put_voters_met(self, term: int, log_term: int, log_index: int) -> None:
-        of = (self.identity.epoch, self.identity.membership_generation)
-        self._put_packed(_VOTERS_MET, (of, term, log_term, log_index))
+        epoch_and_generation = (self.identity.epoch, self.identity.membership_generation)
+        self._put_packed(_VOTERS_MET, (epoch_and_generation, term, log_term, log_index))
         self.want_commit()
 
     def members(self) -> bytes | None:

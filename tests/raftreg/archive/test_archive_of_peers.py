@@ -31,7 +31,11 @@ LIMITS = Limits(archive_after_s=0.001)
 
 @pytest.fixture(autouse=True)
 def hurried(monkeypatch):
-    for module, name in ((archiver, "_CHECK_PERIOD_S"), (archiver, "_COPIES_LATE_S"), (archiver, "_REMOVAL_LOOK_S")):
+    for module, name in (
+        (archiver, "_CHECK_PERIOD_S"),
+        (archiver, "_COPIES_LATE_S"),
+        (archiver, "_REMOVAL_CHECK_PERIOD_S"),
+    ):
         monkeypatch.setattr(module, name, 0.02)
     monkeypatch.setattr(archive_keeper, "_CHECK_PERIOD_S", 0.05)
     monkeypatch.setattr(archive_keeper, "_PIECE_BYTES", 200)

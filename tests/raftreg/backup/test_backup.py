@@ -249,7 +249,7 @@ def test_a_disk_that_fills_up_meanwhile_ends_the_backup_and_keeps_the_reserve(
     answers = iter([shutil.disk_usage(tmp_path)])
     full = shutil.disk_usage(tmp_path)._replace(free=0)
     monkeypatch.setattr("raftreg.backup.create.shutil.disk_usage", lambda _path: next(answers, full))
-    monkeypatch.setattr("raftreg.backup.create._ROOM_CHECK_BYTES", 100_000)
+    monkeypatch.setattr("raftreg.backup.create._SPACE_CHECK_BYTES", 100_000)
     with pytest.raises(backup.NoRoom, match="has 0 bytes free"):
         backup.create(limited(peer, disk_reserve_bytes=1), tmp_path / "registry.backup")
     assert left_in(tmp_path) == []

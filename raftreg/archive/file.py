@@ -94,5 +94,5 @@ def _decoded(frame: bytes) -> Any:
     except zstandard.ZstdError as error:
         raise Damaged(str(error)) from None
     if not (stream.eof and packed):
-        raise Damaged("a frame ends too early")
+        raise Damaged("a compressed block of the archive file is truncated")
     return unpack(packed)

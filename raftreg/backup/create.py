@@ -157,7 +157,7 @@ def create_at(
         _publish(partial, file)
         on_complete(label)
     except DamagedRecord as damage:
-        raise BackupError(f"{name} is damaged ({damage}): take the backup from another peer") from damage
+        raise BackupError(f"{name} is corrupt ({damage}): take the backup from another peer") from damage
     finally:
         with suppress(FileNotFoundError):
             partial.unlink()

@@ -161,7 +161,7 @@ def _read_archived(path: Path, file: BinaryIO, label: Label) -> tuple[str, bytes
     data = file.read(min(size, 2 * BYTES_MAX))
     fits = (is_name(name) and not size) if label.archive_beside else matches(name, data)
     if zlib.crc32(name.encode()) != crc or not fits:
-        raise BackupError(f"{path} is damaged in its archive, before byte {file.tell()}; take another backup")
+        raise BackupError(f"{path} is corrupt in its archive, before byte {file.tell()}; take another backup")
     return name, data
 
 
@@ -178,16 +178,16 @@ def _read_label(path: Path, file: BinaryIO) -> tuple[Label, int]:
     _check_magic(path, magic, "end")
     length = size - _FOOTER.size - offset
     if not 0 < length <= _LABEL_BYTES_MAX:
-        raise BackupError(f"{path} is damaged: its label is not where the footer says; take another backup")
+        raise BackupError(f"{path} is corrupt: its label is not where the footer says; take another backup")
     file.seek(offset)
     packed = file.read(length)
     if zlib.crc32(packed + footer[: _FOOTER_FACTS.size]) != crc:
-        raise BackupError(f"{path} is damaged: the checksum of label and footer does not match; take another backup")
+        raise BackupError(f"{path} is corrupt: the checksum of label and footer does not match; take another backup")
     try:
         # A later release may add fields in the same format.
         return msgspec.convert(msgpack.unpackb(packed), Label), offset
     except (ValueError, msgpack.exceptions.UnpackException) as error:
-        raise BackupError(f"{path} is damaged: its label cannot be read: {error}; take another backup") from None
+        raise BackupError(f"{path} is corrupt: its label cannot be read: {error}; take another backup") from None
 
 
 def _check_magic(path: Path, magic: bytes, where: str) -> None:
@@ -231,7 +231,7 @@ class Backup:
     def _next_chunk(self) -> Chunk:
         chunk = read_chunk(self._file)
         if chunk is None or self._file.tell() > self._end:
-            raise Malformed("its chunks end too early")
+            raise Malformed("the backup's chunks end too early")
         self._progress(self._file.tell(), self._end)
         return chunk
 
@@ -242,7 +242,7 @@ class Backup:
             raise self._damaged(error) from error
 
     def _damaged(self, why: object) -> BackupError:
-        return BackupError(f"{self._path} is damaged before byte {self._file.tell()}: {why}; take another backup")
+        return BackupError(f"{self._path} is corrupt before byte {self._file.tell()}: {why}; take another backup")
 
     def rows(self) -> Iterator[list[Row]]:
         """Yield the state's rows in key order, chunk by chunk, and verify their digest at the end."""
@@ -254,19 +254,19 @@ class Backup:
             yield rows
         if head is None or head.rows_digest != rows_digest % DIGEST_MODULUS:
             raise BackupError(
-                f"{self._path}: the state's digest is not that of its rows: the peer it was taken from was damaged; "
+                f"{self._path}: the state's digest is not that of its rows: the peer it was taken from was corrupt; "
                 "take another backup from another peer"
             )
         label = self.label
         if (head.applied, head.revision, head.next_id) != (label.log_index, label.revision, label.next_id):
-            raise self._damaged("its label is not that of its state")
+            raise self._damaged("its label does not match its state")
 
     def _head(self, row: bytes) -> Head:
         """Decode the state's head row. Raises BackupError if it is corrupt or has an unsupported feature level."""
         try:
             return decode_head(row)
         except UnknownLevel as unknown:
-            raise BackupError(f"{self._path} is of another release: {unknown}") from None
+            raise BackupError(f"{self._path} was made by another release: {unknown}") from None
         except DamagedHead as damage:
             raise self._damaged(f"the head of its state: {damage}") from None
 
@@ -295,5 +295,5 @@ class Backup:
         kind, *parts = self._content.open(self._next_chunk())
         entries = self._content.lists(parts[0]) if kind == _LOG and len(parts) == 1 else []
         if not entries or any([type(part) for part in entry] != [bytes, int, int] for entry in entries):
-            raise Malformed("its rows are not followed by a log")
+            raise Malformed("the backup's rows are not followed by valid log entries")
         return [LogEntry(*entry) for entry in entries]

@@ -92,7 +92,7 @@ class BackupKeeper:
         try:
             return await self._run_process()
         except (OSError, ValueError, TimeoutError) as error:
-            self._fail(DIED, f"the process that makes the backup was lost: {error}")
+            self._fail(DIED, f"running the backup failed: {error}")
             return self._pause_s()
         finally:
             self._running = False
@@ -115,7 +115,7 @@ class BackupKeeper:
         finally:
             await _end(process)
         if wait_s is None or (process.returncode and self._trouble is None):
-            raise OSError(f"it ended with status {process.returncode}; its messages stand above")
+            raise OSError(f"the backup process ended with status {process.returncode}; see its messages in the log")
         return wait_s
 
     async def _next_event(self, process: Process) -> dict[str, Any] | None:
@@ -128,7 +128,9 @@ class BackupKeeper:
             async with asyncio.timeout(timeout_s):
                 line = await process.stdout.readline()
         except TimeoutError:
-            raise TimeoutError(f"it reported nothing for {timeout_s} s; does {self._job.directory} hang?") from None
+            raise TimeoutError(
+                f"the backup process reported nothing for {timeout_s} s; does {self._job.directory} hang?"
+            ) from None
         event: dict[str, Any] | None = json.loads(line) if line else None
         return event
 
@@ -152,7 +154,7 @@ class BackupKeeper:
         if kind == "done":
             self._last = Last(**event)
             self._trouble = None
-            logger.info("backup: %s, %d bytes in %.1f s", event["file"], event["bytes"], event["seconds"])
+            logger.info("backup: wrote %s, %d bytes in %.1f s", event["file"], event["bytes"], event["seconds"])
             took_s = time.monotonic() - self._started
             wait_s = max(self._schedule.every_s - took_s, self._pause_s())
         return wait_s
@@ -168,7 +170,7 @@ class BackupKeeper:
         if self._trouble is None:
             lacks = f"the last scheduled backup lacks {self._lacks} archive files; run `raftreg verify --scrub`"
             return [lacks] if self._lacks else []
-        since = "there is none yet" if self._last is None else f"the last one is {self._last.file}"
+        since = "and no earlier backup is known" if self._last is None else f"the last good one is {self._last.file}"
         return [f"the last scheduled backup failed, {since}: {self._trouble}"]
 
     def status(self) -> dict[str, Any]:

@@ -57,7 +57,7 @@ class Founding:
         self._others = {other: address for other, address in sorted(peers.items()) if other != name}
         self._responded_to_founder = False
         self._accepted: dict[FrameProtocol, None] = {}  # ordered, so that a simulation can be repeated
-        self.waits_for = "it asks the other peers"
+        self.waits_for = "querying the other peers before bootstrapping or joining"
 
     async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Found | Join:
         """Exchange bootstrap queries with the other voters, and return the decision to bootstrap or to join. No query
@@ -84,7 +84,7 @@ class Founding:
 
     def _wait_for(self, reason: str) -> None:
         if reason != self.waits_for:
-            logger.warning("%s waits: %s", self._name, reason)
+            logger.warning("%s waits to bootstrap or join the cluster: %s", self._name, reason)
         self.waits_for = reason
 
     def _accept(self) -> FrameProtocol:
@@ -102,7 +102,11 @@ class Founding:
             self._responded_to_founder |= bool(message.get("may_found"))
             reply(link, self._own)
         else:
-            link.finish(HelloAck(type="hello_ack", error=f"{self._name} runs, but waits; its log says for what"))
+            link.finish(
+                HelloAck(
+                    type="hello_ack", error=f"{self._name} is waiting to bootstrap or join the cluster; see its log"
+                )
+            )
 
     async def _query(self, name: str, address: str) -> Answer:
         host, port = split_address(address)

@@ -123,7 +123,7 @@ class FrameProtocol(asyncio.Protocol):
 
     def ending(self) -> str:
         """Return a message that explains why the connection ended before the handshake's response."""
-        return "the connection ended before the answer to hello" if self._lost_by is None else cause_of(self._lost_by)
+        return "the connection ended during the Raft handshake" if self._lost_by is None else cause_of(self._lost_by)
 
     def certified_name(self, role: str = PEER) -> str | None:
         """Return the name in the other end's certificate, or None if the certificate does not have this role."""
@@ -151,7 +151,7 @@ class FrameProtocol(asyncio.Protocol):
         if self.transport is None or self.transport.is_closing():
             return
         if self.buffered > buffer_bytes_max:
-            logger.warning("link to %s: too many bytes wait (transport_buffer_max_bytes); breaking it", self.peer)
+            logger.warning("closing the link to %s: its send buffer exceeds transport_buffer_max_bytes", self.peer)
             self.abort()
             return
         frame = encode_frame(message)
@@ -179,7 +179,7 @@ class FrameProtocol(asyncio.Protocol):
         while len(buffer) - start >= LENGTH.size and not (self.transport and self.transport.is_closing()):
             (length,) = LENGTH.unpack_from(buffer, start)
             if length > self._frame_bytes_max:
-                return self._break(f"a frame of {length} bytes, the limit is {self._frame_bytes_max}")
+                return self._break(f"a frame of {length} bytes exceeds the limit of {self._frame_bytes_max}")
             end = start + LENGTH.size + length
             if len(buffer) < end:
                 break
@@ -189,9 +189,9 @@ class FrameProtocol(asyncio.Protocol):
                 if type(message) is bytes and self._frame_bytes_max > HELLO_BYTES_MAX:
                     message = msgpack.unpackb(compression.decompress(message, self._frame_bytes_max))
             except ValueError as error:
-                return self._break(f"a frame that can't be decoded: {error}")
+                return self._break(f"a frame can't be decoded: {error}")
             if not isinstance(message, dict):
-                return self._break("a frame that is not a map")
+                return self._break("a frame is not a msgpack map")
             self._on_frame(self, message)
             start = end
         if start:

@@ -133,7 +133,7 @@ class VoterLinks:
                 cause = shared_resolver().explain(split_address(address)[0], error)
                 logger.info("no link to %s at %s: %s", voter, address, cause)
             except Exception:
-                logger.exception("dialling %s failed; it is tried again", voter)
+                logger.exception("connecting to voter %s failed; retrying", voter)
             else:
                 timeouts = 0
                 await link.closed
@@ -167,7 +167,9 @@ class VoterLinks:
 
     def _on_hello_ack(self, voter: str, link: FrameProtocol, answer: Message) -> None:
         if answer.get("type") != "hello_ack" or answer.get("error"):
-            self._abort_refused(voter, link, str(answer.get("error", "it does not answer a hello")))
+            self._abort_refused(
+                voter, link, str(answer.get("error", "it sent an unexpected response to the Raft handshake"))
+            )
             return
         self._refusals.pop(voter, None)
         self._raft.membership_changes.hear(answer.get("members"))

@@ -112,7 +112,7 @@ class Pulse:
                         self._tls,
                     )
             except OSError as error:  # includes TimeoutError
-                logger.info("no pulse to %s at %s: %s", name, address, cause_of(error))
+                logger.info("cannot open the keepalive connection to %s at %s: %s", name, address, cause_of(error))
             else:
                 try:
                     while not connection.closed.done() and connection.certified_name() == name:

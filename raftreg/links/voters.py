@@ -307,7 +307,7 @@ class PeerLinks:
                         self._wake()
                 logger.info("no link to %s at %s: %s", name, address, cause)
             except Exception:
-                logger.exception("dialling %s failed; it is tried again", name)
+                logger.exception("connecting to peer %s failed; retrying", name)
             else:
                 timeouts = 0
                 self._peers[name].unreachable = None
@@ -343,7 +343,9 @@ class PeerLinks:
                 self._abort_refused(name, link, f"the certificate at {address} is not that of {name}")
                 return None
             if self._raft.members.committed.has_removed(name, link.certified_incarnation()):
-                self._abort_refused(name, link, f"the peer at {address} is a {name} that was removed")
+                self._abort_refused(
+                    name, link, f"the peer at {address} has the certificate of a former {name} that was removed"
+                )
                 return None
             assert link.transport is not None
             link.transport.write(encode_frame(hello_of(self._raft, self._levels, self._addresses.logged())))
@@ -375,7 +377,7 @@ class PeerLinks:
             # hello.
             if not has_forgotten(Position(*remembered), self._raft.hellos.own()):
                 self._abort_refused(
-                    name, link, f"{name} knows a newer position of this peer than its hello; dialling again"
+                    name, link, f"{name} knows a newer log position of this peer than the handshake had; retrying"
                 )
                 return None
             self._raft.begin_recovery(f"{name} remembers that this peer acknowledged more than its disk holds")
@@ -454,7 +456,7 @@ class PeerLinks:
                 removed = self._is_removed(name, link)
             error = _REMOVED.format(name=name, program=self._program) if removed else self._non_member_error(name)
         if error is not None or name is None:
-            logger.warning("hello of %s refused: %s", name or "an unknown peer", error)
+            logger.warning("Raft handshake of %s refused: %s", name or "an unknown peer", error)
             refusal = HelloAck(type="hello_ack", error=error, removed=removed)
             identity = self._raft.store.identity
             if hello.get("cluster_id") == identity.cluster_id:
@@ -508,7 +510,7 @@ class PeerLinks:
         """Return why a hello must be refused, or None. The caller checks whether the sender is a member."""
         identity = self._raft.store.identity
         if name is None or hello.get("type") != "hello":
-            return "a link of voters starts with a peer's certificate and a hello"
+            return "a Raft connection needs a peer's certificate and must begin with a hello message"
         if observer is not None and (refusal := self._observers.refusal(observer)):
             return refusal
         if hello.get("protocol") != PROTOCOL:
@@ -520,7 +522,7 @@ class PeerLinks:
         if (different := objection(identity, hello)) is not None:
             return different
         if not _is_complete(hello):
-            return "its hello is incomplete or malformed"
+            return "its hello message is incomplete or malformed"
         return self._feature_level_error(hello)
 
     def _non_member_error(self, name: str) -> str | None:

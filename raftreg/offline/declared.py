@@ -53,7 +53,7 @@ def make_store(config: PeerConfig, decision: Found | Join) -> None:
     forget_disk_id(config.data_dir)
     forget_permit(config.data_dir)
     if isinstance(decision, Found):
-        action = "founded"
+        action = "bootstrapped"
     elif decision.recovering:
         action = "rejoined"
     else:

@@ -145,7 +145,7 @@ def parse_gateways(texts: Sequence[str]) -> dict[str, str]:
     """Parse NAME=ZONE arguments into a mapping from gateway to zone. Raises InitError."""
     gateways = dict(parse_gateway(text) for text in texts)
     if len(gateways) != len(texts):
-        raise InitError("a gateway is listed twice; its name is unique in all zones")
+        raise InitError("a gateway is listed twice; its name must be unique across all zones")
     return gateways
 
 
@@ -219,7 +219,7 @@ def check_plan(plan: Plan) -> None:
         if twice:
             raise InitError(f"{what} {min(twice)} is listed twice")
     if not names:
-        raise InitError("a cluster has at least one peer")
+        raise InitError("a cluster needs at least one peer")
     if len(names) % 2 == 0:
         raise InitError(
             f"with {len(names)} peers, as with {len(names) - 1}, "
@@ -232,7 +232,7 @@ def check_plan(plan: Plan) -> None:
 
 def _check_clients(clients: Sequence[str]) -> None:
     if OPERATOR in clients:
-        raise InitError(f"the client {OPERATOR} is made in any case, by `raftreg init`; don't list it")
+        raise InitError(f"the client {OPERATOR} is always created by `raftreg init`; don't list it")
     try:
         for client in clients:
             certificates.check_name(client, "client")
@@ -255,7 +255,7 @@ def refuse_answering(addresses: Sequence[str]) -> None:
     """Check that no program listens at the addresses of new peers, and raise InitError otherwise."""
     for address in asyncio.run(answering(addresses)):
         raise InitError(
-            f"a program answers at {address}: a peer of an existing cluster, or another server on that port. "
+            f"a program is listening at {address}: a peer of an existing cluster, or another server on that port. "
             "Stop it or choose other addresses; --offline skips this check."
         )
 
@@ -434,7 +434,7 @@ async def _identity(endpoints: list[str], tls: ssl.SSLContext | None) -> Cluster
         try:
             status = await client.status()
         except errors.RegistryError as error:
-            raise InitError(f"no other peer of the cluster answers: {error.message}") from None
+            raise InitError(f"no other peer of the cluster responds: {error.message}") from None
     voters = status["voters"]
     return ClusterIdentity(
         str(status["cluster_id"]),

@@ -109,9 +109,9 @@ class Token:
             key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
             token = Token(str(join), [str(url) for url in urls], x509.load_der_x509_certificate(cert), key)
             if token.cert.public_key() != key.public_key():
-                raise ValueError("the key is not that of the certificate")
+                raise ValueError("the token's key does not match its certificate")
         except (ValueError, TypeError, binascii.Error, UnsupportedAlgorithm, x509.InvalidVersion):
-            raise InitError(f"this is no token of `{command}`: copy the whole line that it has printed") from None
+            raise InitError(f"this is not a token from `{command}`: copy the whole line that it has printed") from None
         if not may_have_expired and token.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC):
             raise InitError(f"the token has expired: run `{command}` again, with the same name and options")
         return token
@@ -125,7 +125,7 @@ class Token:
             return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=form)
         except (InvalidToken, msgspec.ValidationError):
             raise InitError(
-                "the invitation is for another command, is of another release, or was changed on its way: use the "
+                "the invitation is for another command, is from another release, or was altered in transit: use the "
                 "command that was printed with the token, or get a new token"
             ) from None
 

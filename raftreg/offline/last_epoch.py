@@ -36,4 +36,8 @@ def note(data_dir: Path, identity: Identity) -> None:
         try:
             replace_file(data_dir / _NOTE, f"{identity.cluster_id} {identity.epoch}\n")
         except OSError as error:
-            logger.warning("epoch %d can't be noted, so a restore needs --epoch: %s", identity.epoch, cause_of(error))
+            logger.warning(
+                "cannot record epoch %d in the data directory, so a restore needs --epoch: %s",
+                identity.epoch,
+                cause_of(error),
+            )

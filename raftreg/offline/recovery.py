@@ -125,8 +125,8 @@ def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:
     addresses = dict.fromkeys([*voter_change.addresses_of(settings), *more])
     if answering := asyncio.run(cluster_init.answering(addresses)):
         raise InitError(
-            f"a program answers at {', '.join(answering)}. If a majority can still be started, start it: then nothing "
-            "is lost. If not, stop that peer; --offline skips this check"
+            f"a program is listening at {', '.join(answering)}. If a majority can still be started, start it: "
+            "then nothing is lost. If not, stop that peer; --offline skips this check"
         )
 
 
@@ -137,7 +137,7 @@ def survivor(configured: Configured) -> StoredPeer:
     """Read the stopped voter from which to recover. Raises InitError or StoreError if it can't be used for that."""
     if configured.settings.observer:
         raise InitError(
-            f"{configured.file.parent} is of an observer, which can't become a voter. If no voter is left, make a "
+            f"{configured.file.parent} holds an observer, which can't become a voter. If no voter is left, make a "
             "backup of it with `raftreg backup create`, and use that with `raftreg restore` in the directory of a voter"
         )
     if not configured.has_store:
@@ -158,7 +158,9 @@ def losses(stored: StoredPeer) -> list[str]:
     """
     term, index = stored.last
     name = stored.identity.peer
-    lines = [f"{name} holds the log up to term {term}, index {index}, of that surely committed: {stored.commit_index}"]
+    lines = [
+        f"{name} holds the log up to term {term}, index {index}, known to be committed up to {stored.commit_index}"
+    ]
     if stored.recovering:
         lines.append(f"{name} was recovering: its disk had forgotten entries, and it has not caught up since")
     for other, (known_term, known_index, _) in sorted(stored.positions.items()):
@@ -170,7 +172,7 @@ def losses(stored: StoredPeer) -> list[str]:
             lacks = f"{name} has not seen that term: it is not known how much it lacks"
         lines.append(f"{other} was last known to hold index {known_index} in term {known_term}: {lacks}")
     if index > stored.commit_index:
-        lines.append("images that were created after the surely committed index keep their UUIDs and get new numbers")
+        lines.append("images that were created after that committed index keep their UUIDs and get new numbers")
     with stored_peer.opened(stored.settings) as store:
         needed = {file.name for file in archived.files(store.view()) if file.images}
     directory = Directory(stored.settings.data_dir)
@@ -341,7 +343,7 @@ def new_epoch(stored: int, next_id: int, wanted: int | None, noted: int = 1) -> 
     # In the first release, --id-floor could lead into the range of a later epoch.
     least = max(stored, next_id // EPOCH_IDS) + EPOCH_STEP
     if wanted is not None and wanted < least:
-        raise InitError(f"the backup or survivor is of epoch {stored}; --epoch must be {least} or higher")
+        raise InitError(f"the backup or survivor is in epoch {stored}; --epoch must be {least} or higher")
     return wanted or max(least, noted + EPOCH_STEP)
 
 
@@ -419,5 +421,5 @@ def set_aside_older(directory: Path, identity: Identity) -> list[str]:
         if epoch < identity.epoch and not voter_change.is_unused(stored):  # that peer runs elsewhere
             path = store_path(data_dir)
             aside = move_aside(path / DATA, f"{path.name}.epoch-{epoch}")
-            moved.append(f"{path} is {aside.relative_to(data_dir)} now")
+            moved.append(f"{path} was moved to {aside.relative_to(data_dir)}")
     return moved

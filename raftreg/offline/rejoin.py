@@ -42,7 +42,7 @@ def rejoin(configured: Configured, *, replace: bool = False) -> tuple[str, Path 
     if configured.has_store and not replace and empty is None:
         raise StoreError(
             f"{store_path(settings.data_dir)} already holds a registry store. A healthy one needs no rejoin: "
-            "`raftreg serve` starts it. If its disk was rolled back or is damaged, --replace moves it aside"
+            "`raftreg serve` starts it. If its disk was rolled back or is corrupt, --replace moves it aside"
         )
     if running:
         raise InitError(f"{settings.name} is running on {settings.data_dir}; stop it first")
@@ -112,14 +112,14 @@ def _newest(settings: PeerConfig, answers: dict[str, Status | errors.RegistryErr
     if not received:
         why = "; ".join(answer.message for answer in answers.values() if isinstance(answer, errors.RegistryError))
         raise InitError(
-            f"no other peer of {settings.name}'s cluster answers ({why}). If voters have moved or were replaced, put "
+            f"no other peer of {settings.name}'s cluster responds ({why}). If voters have moved or were replaced, put "
             "the addresses that `raftreg peer list` shows elsewhere into raft.peers and api.peers. Otherwise start "
             "them; only if they are lost for good, `raftreg recover`"
         )
     clusters = sorted({str(status["cluster_id"]) for status in received})
     if len(clusters) > 1:
         raise InitError(
-            f"peers of several clusters answer ({', '.join(clusters)}): correct api.peers in {settings.name}"
+            f"peers of several clusters respond ({', '.join(clusters)}): correct api.peers in {settings.name}"
         )
     # A partitioned voter may not know the latest changes of the voters.
     return max(received, key=lambda status: (status["epoch"], status["voters"]["generation"], status["commit"]))
@@ -158,7 +158,7 @@ def _check_safe_to_replace(configured: Configured, answers: dict[str, Status | e
         raise InitError(
             f"the registry has no leader, and a new store of {configured.settings.name} could not help to elect one: "
             "the present one can, and may hold the only other copy of acknowledged writes. Start it and the other "
-            "voters, and see to their links; if a majority is lost for good, use `raftreg recover`"
+            "voters, and check their links; if a majority is lost for good, use `raftreg recover`"
         )
 
 

@@ -259,8 +259,8 @@ def _check_stored(change: Change, peer: StoredPeer) -> None:
             )
     elif identity.peers != change.names or _origin_before(identity) != origin:
         raise InitError(
-            f"{peer.settings.data_dir} is of {_origin_of(identity)}, the change starts from {origin}: it is not a "
-            "peer's current directory, or missed a change. Move its `store` away; while the others run, "
+            f"{peer.settings.data_dir} has the voter set {_origin_of(identity)}, but the change starts from {origin}: "
+            "it is not a peer's current directory, or missed a change. Move its `store` away; while the others run, "
             "`raftreg rejoin` makes a new one"
         )
 
@@ -273,8 +273,8 @@ def refuse_answering(change: Change) -> None:
     answering = asyncio.run(cluster_init.answering(dict.fromkeys(addresses)))
     if answering:
         raise InitError(
-            f"a program answers at {', '.join(answering)}: stop all peers first, old and new ones. If that is not a "
-            "peer of this cluster, --offline skips this check"
+            f"a program is listening at {', '.join(answering)}: stop all peers first, old and new ones. If that is "
+            "not a peer of this cluster, --offline skips this check"
         )
 
 

@@ -85,7 +85,7 @@ class ArchiveKeeper:
         Raises OSError.
         """
         if self._peer.store.free_disk_bytes() - len(data) < self._peer.limits.disk_reserve_bytes // 2:
-            raise OSError(f"the disk of {self._peer.name} has no room for archive files")
+            raise OSError(f"the disk of {self._peer.name} has no free space for archive files")
         await self._in_thread(self._directory.write, file.name, data)
         self._held.add(file.serial)
 
@@ -98,7 +98,7 @@ class ArchiveKeeper:
             await self._in_thread(self._directory.sync)
         except OSError as error:
             if isinstance(error, Damaged) or error.errno in (errno.EIO, errno.EACCES):
-                logger.error("archive file %s is damaged, and will be fetched from another peer: %s", file.name, error)
+                logger.error("archive file %s is corrupt, and will be fetched from another peer: %s", file.name, error)
                 with suppress(OSError):
                     await self._in_thread(self._directory.set_aside, file.name)
                     self._damaged += 1
@@ -142,7 +142,7 @@ class ArchiveKeeper:
                 packed = (await self._request(others.pop(0), file, _RECORD_TIMEOUT_S, number=number))["data"]
         if packed is None:
             raise errors.Unavailable(
-                f"image {number} was deleted, and no peer that answers has its archive file {file.name}; "
+                f"image {number} was deleted, and no reachable peer has its archive file {file.name}; "
                 "see `raftreg status`"
             )
         return Record(*unpack(packed))
@@ -169,7 +169,7 @@ class ArchiveKeeper:
         attempt = Attempt("GET", path, parameters, None, dict(self._requests.headers), is_single=True)
         answer = await self._requests.once(attempt, endpoint, timeout_s)
         if endpoint.name != name:
-            raise errors.Unreachable(f"{endpoint.name} answers at {url}, not {name}; correct api.peers")
+            raise errors.Unreachable(f"{endpoint.name} responds at {url}, not {name}; correct api.peers")
         return answer
 
     async def is_held_by(self, name: str, file: File) -> bool:
@@ -204,7 +204,7 @@ class ArchiveKeeper:
                     await self._refresh_files()
                     await self._fetch_missing()
                 except OSError as error:
-                    logger.error("archive: %s", error)
+                    logger.error("cannot update this peer's archive files: %s", error)
                     self._missing_reason = str(error)
                 due_at = time.monotonic() + retry.next_s()
             await _set_within(self._wake, _CHECK_PERIOD_S)
@@ -268,7 +268,7 @@ class ArchiveKeeper:
             await asyncio.sleep(_PIECE_PAUSE_S)
         data = b"".join(pieces)
         if not await self._in_thread(matches, file.name, data):
-            raise errors.Unavailable(f"{name} has sent a damaged copy of {file.name}")
+            raise errors.Unavailable(f"{name} has sent a corrupt copy of {file.name}")
         await self.store(file, data)
 
     # -- scrub and status -----------------------------------------------------------------------------------------

@@ -51,7 +51,7 @@ class Archiver:
 
     def errors(self) -> list[str]:
         is_current = self._trouble is not None and self._peer.raft.is_leader
-        return [f"deleted images stay in the database: {self._trouble}"] if is_current else []
+        return [f"archiving is blocked, so deleted images stay in the database: {self._trouble}"] if is_current else []
 
     async def run(self) -> None:
         """Run archive passes periodically while this peer leads. Runs until cancelled."""
@@ -64,7 +64,7 @@ class Archiver:
             try:
                 await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))
             except (errors.RegistryError, OSError) as error:
-                logger.info("archive: %s; the next pass tries again", error)
+                logger.info("archiving deleted images failed: %s; the next pass tries again", error)
                 self._trouble = str(error) if isinstance(error, OSError) else None
                 await asyncio.sleep(retry.next_s())
                 continue
@@ -108,7 +108,11 @@ class Archiver:
         for numbers, checksums in steps:
             await self._propose({"op": "archive_images", "serial": serial, "numbers": numbers, "checksums": checksums})
             await asyncio.sleep(_MOVE_PAUSE_S)
-        logger.info("archive: %d deleted images are in %s", sum(len(numbers) for numbers, _ in steps), file.name)
+        logger.info(
+            "archive: moved the records of %d deleted images to file %s",
+            sum(len(numbers) for numbers, _ in steps),
+            file.name,
+        )
 
     async def _wait_until_copied(self, file: File) -> None:
         """Wait until a majority of the voters has an archive file, including every connected voter: each may become the

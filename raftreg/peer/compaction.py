@@ -56,7 +56,7 @@ class ChangeCompactor:
             try:
                 await self.check()
             except errors.RegistryError as error:
-                logger.info("compaction: %s; the next check tries again", error.message)
+                logger.info("deleting old change records failed: %s; the next check tries again", error.message)
 
     async def check(self) -> None:
         """As leader, raise the compaction floor in bounded steps until the change records that are due are deleted."""

@@ -186,9 +186,11 @@ class Leadership:
         if not raft.is_leader:
             raise self.no_quorum() if raft.leader is None else errors.NotLeader(raft.leader)
         if to is not None and to != raft.name and to not in raft.others:
-            raise errors.BadRequest(f"{to[:80]!r} is no voter; the voters are {', '.join((raft.name, *raft.others))}")
+            raise errors.BadRequest(
+                f"{to[:80]!r} is not a voter; the voters are {', '.join((raft.name, *raft.others))}"
+            )
         if self._transfer is not None:
-            raise errors.TransferFailed("another transfer is under way; ask again when it is over")
+            raise errors.TransferFailed("another leadership transfer is under way; retry when it has ended")
         done: asyncio.Future[Transferred] = asyncio.get_running_loop().create_future()
         done.add_done_callback(_log)
         transfer = _Transfer(to, now, now + self._raft.pace.transfer_max_s, done)
@@ -285,9 +287,9 @@ class Leadership:
 
     def _unable(self, peer: str) -> str:
         if not self._raft.is_connected(peer):
-            return "is away"
+            return "is unreachable"
         if self._raft.is_recovering(peer):
-            return "recovers, and cannot lead before that has ended"
+            return "is recovering, and cannot lead before that has ended"
         return f"has a wrong clock; see `{self._raft.store.program.name} status`"
 
     def _obstacle(self, to: str | None) -> str:
@@ -311,4 +313,6 @@ def _log(done: asyncio.Future[Transferred]) -> None:
     if error is not None:
         logger.warning("leadership was not transferred: %s", error)
     else:
-        logger.info("%s leads now; it took %.0f ms", done.result()["to"], done.result()["took_s"] * 1000)
+        logger.info(
+            "%s leads now; the leadership transfer took %.0f ms", done.result()["to"], done.result()["took_s"] * 1000
+        )

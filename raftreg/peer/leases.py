@@ -201,7 +201,7 @@ class LeaseKeeper:
             try:
                 await self.check()
             except errors.RegistryError as error:
-                logger.info("zone leases: %s; the next check tries again", error.message)
+                logger.info("expiring zone leases failed: %s; the next check tries again", error.message)
 
     async def check(self) -> list[str]:
         """As leader, propose the expiry of the leases that were not renewed in time. Return their zones."""

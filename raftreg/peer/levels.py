@@ -33,7 +33,7 @@ def admit(view: View, proposed: Sequence[Command]) -> None:
     if needed > level:
         raise errors.LevelNotInForce(
             f"this needs feature level {needed}, and {level} is in force; `raftreg level raise` puts it in force if "
-            "`raftreg level show` names nobody who holds it back",
+            "`raftreg level show` lists no peer or gateway that holds it back",
             level=level,
         )
 
@@ -74,7 +74,7 @@ class Levels:
         head = read_head(self._peer.store.view())
         if not head.raising:
             return None
-        return f"the migration to feature level {head.format} is not complete: `raftreg level raise` goes on with it"
+        return f"the migration to feature level {head.format} is not complete: `raftreg level raise` resumes it"
 
     def target(self, wanted: int | None) -> int:
         """Return the feature level to raise the cluster to: `wanted`, or by default the highest that any voter
@@ -120,4 +120,4 @@ def _described(member: Document) -> str:
     level = member["level"]
     if level is not None:
         return f"{name} (supports {level})"
-    return f"{name} (not heard since this peer leads)" if member["kind"] == "gateway" else f"{name} (away)"
+    return f"{name} (no heartbeat since the election)" if member["kind"] == "gateway" else f"{name} (unreachable)"

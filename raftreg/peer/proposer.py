@@ -187,7 +187,7 @@ class Proposer:
         weight = sum(map(weight_of, commands))
         if size > self._limits.entry_bytes_max or weight > self._limits.entry_commands_max:
             raise errors.TooLarge(
-                f"{weight} commands of {size} bytes; one request holds at most "
+                f"the request has {weight} commands of {size} bytes; one request holds at most "
                 f"{self._limits.entry_commands_max} commands and {self._limits.entry_bytes_max} bytes"
             )
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()

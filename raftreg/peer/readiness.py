@@ -26,7 +26,9 @@ def readiness(peer: Peer) -> dict[str, Check]:
         return None
 
     return {
-        "data": failing_if(lambda: peer.raft.damage.found is not None, "damage was found; see `raftreg status`"),
+        "data": failing_if(
+            lambda: peer.raft.damage.found is not None, "this peer's data are corrupt; see `raftreg status`"
+        ),
         **({} if peer.config.observer else {"voting": votes(peer.raft)}),
         "linearizable_read": linearizable_read,
     }

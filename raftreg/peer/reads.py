@@ -22,7 +22,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.state.tables import View
 
 LEVELS = ("linearizable", "bounded", "stale")
-_BEHIND = "this peer lags too far behind the leader to serve the read in time; ask the leader, or read stale"
+_BEHIND = "this peer lags too far behind the leader to serve the read in time; use the leader, or a stale read"
 
 
 class Reads:

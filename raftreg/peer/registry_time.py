@@ -103,7 +103,7 @@ class RegistryTime:
             skews = ", ".join(f"{voter} {_ahead(skew.ahead_s)}" for voter, skew in self._clocks.skews().items())
             return [
                 f"the clocks of the voters disagree (compared with {self._name}: {skews}); until those of a majority "
-                "are right, dates go on from the last one on which they agreed. Let NTP set them"
+                "are right, timestamps continue from the last time on which they agreed. Let NTP set them"
             ]
         later_s = (self._state_us() - self.now_us()) / 1e6
         if later_s > 2 * CLOCK_SKEW_MAX_S:

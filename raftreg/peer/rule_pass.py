@@ -35,7 +35,10 @@ class RulePass:
             try:
                 await self._finish()
             except errors.RegistryError as error:
-                logger.info("replication rules: %s; the next check tries again", error.message)
+                logger.info(
+                    "applying replication rules to existing images failed: %s; the next check tries again",
+                    error.message,
+                )
 
     async def _finish(self) -> None:
         peer = self._peer

@@ -51,5 +51,5 @@ def why_recovery_waits(raft: RaftNode) -> str | None:
     return (
         f"{raft.name} doesn't vote before every other voter has confirmed the leader, and it can't reach "
         f"{', '.join(disconnected)}: see whether {'it runs' if len(disconnected) == 1 else 'they run'}, and the "
-        f"network. `{raft.store.program.name} peer remove NAME` leaves out one that is lost for good"
+        f"network. `{raft.store.program.name} peer remove NAME` removes a voter that is lost for good"
     )

@@ -156,7 +156,7 @@ class TickLoop:
             return str(self._raft.store.damaged(str(error)))
         if isinstance(error, lmdb.Error) and (problem := full_disk_problem(self._raft.store.path)):
             return problem
-        return f"a tick failed: {error!r}"
+        return f"a Raft tick failed: {error!r}"
 
     def _rest(self, *, may_begin: bool) -> None:
         """Postpone the periodic timer of an idle node if `may_begin`, or else bring a postponed timer forward when
@@ -218,5 +218,5 @@ class TickLoop:
             if started is None or checks < _WATCHDOG_PERIODS:
                 continue
             if time.monotonic() - started > self._tick_max_s:
-                self._fatal(f"a tick has taken more than {self._tick_max_s} s; the disk does not answer")
+                self._fatal(f"a Raft tick has taken more than {self._tick_max_s} s; the disk does not respond")
                 return

@@ -74,7 +74,9 @@ class VoterChanges:
     def _member(self, name: str) -> Member:
         members = self._raft.members.effect.members
         if name not in members:
-            raise errors.NotFound(f"{name[:80]!r} is no voter or learner; there are {', '.join(sorted(members))}")
+            raise errors.NotFound(
+                f"{name[:80]!r} is not a voter or learner; the peers are {', '.join(sorted(members))}"
+            )
         return members[name]
 
     def _connected(self, name: str) -> bool:
@@ -240,9 +242,11 @@ class VoterChanges:
         missing = sorted(wanted.voters - able)
         unheard = [voter for voter in missing if self._awaits_first_response(voter)]
         if len(able) < needed <= len(able) + len(unheard):
-            raise errors.NoQuorum(f"{self._raft.name} leads, and waits for the first answer of {', '.join(unheard)}")
+            raise errors.NoQuorum(
+                f"{self._raft.name} leads, and waits for the first response from {', '.join(unheard)}"
+            )
         if len(able) < needed:
-            remedy = f"Start {', '.join(missing)}, or remove what is lost for good first"
+            remedy = f"Start {', '.join(missing)}, or first remove the voters that are lost for good"
             if away is not None:
                 others = ", ".join(name for name in missing if name != away)
                 alone = "Add a third peer first" if self._is_group else "Stop all peers, and run `raftreg peer rewrite`"

@@ -63,14 +63,18 @@ class Damage:
         """Return one message each for this peer's corruption, for every alarm and, on a leader, for every peer that has
         reported corruption.
         """
-        own = [f"{self.found}; it stops when the others can spare it, then run {self._rejoin}"] if self.found else []
+        own = (
+            [f"{self.found}; this peer stops once the others have a quorum without it; then run {self._rejoin}"]
+            if self.found
+            else []
+        )
         return [*own, *self._alarms.values(), *(f"peer {peer}: {why}" for peer, why in self._reported.items())]
 
     def report(self, reason: str) -> None:
         """Record that this peer's own data are certainly corrupt. Only the first reason is kept."""
         if self.found is None:
             self.found = reason
-            logger.critical("the data of this peer are damaged: %s", reason)
+            logger.critical("the data of this peer are corrupt: %s", reason)
 
     def raise_alarm(self, name: str, sentence: str) -> None:
         """List a problem in `errors` until `clear_alarm`. Use it when it is unknown which peer is corrupt."""
@@ -133,7 +137,9 @@ class Damage:
         """Mark the store as corrupt with this tick's commit. The process ends in a later tick, after this tick's
         messages have been sent.
         """
-        logger.critical("this peer stops for good; replace its disk or its data with %s: %s", self._rejoin, reason)
+        logger.critical(
+            "this peer stops because its data are corrupt; replace them with %s. Cause: %s", self._rejoin, reason
+        )
         self._status.store.put_damage(reason)
         self._stopping_since = now()
 
@@ -141,7 +147,7 @@ class Damage:
         if self._status.is_leader and now() - since < self._transfer_max_s:
             self._status.core.transfer_leadership()
         else:
-            self._end_process(f"the data are damaged: {reason}. Move the data directory away and run {self._rejoin}")
+            self._end_process(f"the data are corrupt: {reason}. Move the data directory away and run {self._rejoin}")
 
     # -- messages -------------------------------------------------------------------------------------------------
 
@@ -150,7 +156,7 @@ class Damage:
         if not status.is_leader or message["term"] != status.term:
             return
         if self._reported.get(peer) != message["reason"]:
-            logger.error("peer %s is damaged: %s", peer, message["reason"])
+            logger.error("peer %s is corrupt: %s", peer, message["reason"])
         self._reported[peer] = message["reason"]
         if self.may_stop(peer, message["index"]):
             self._stopping_peers.add(peer)

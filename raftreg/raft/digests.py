@@ -307,7 +307,7 @@ class Digests:
     def _announce(self, checkpoint: _Checkpoint) -> None:
         checkpoint.announced = True
         if checkpoint.deviating:
-            logger.error("at index %d %s", checkpoint.index, _differing(checkpoint.deviating))
+            logger.error("digest comparison at log index %d: %s", checkpoint.index, _differing(checkpoint.deviating))
         assert self.version is not None
         for peer in self._linked():
             verdict = DigestVerdict(
@@ -326,7 +326,7 @@ class Digests:
         """Compare this peer's digest with the voters' digests that the leader has collected."""
         digests = message["digests"]
         if not all(isinstance(digest, str) for digest in digests.values()):
-            logger.warning("malformed digests from %s ignored", peer)
+            logger.warning("ignoring malformed state digests from peer %s", peer)
         elif self._is_from_leader(peer, message) and digests.keys() <= self._status.voters:
             self._compare(message["index"], digests)
 

@@ -115,12 +115,15 @@ def decide(
         return _decide_join(name, own, stores, silent, program)
     for other, answer in empty.items():
         if answer.names != own.names:
-            return f"{other} lists [{', '.join(answer.names)}], but {name} [{', '.join(own.names)}]: correct one list"
+            return (
+                f"{other} lists [{', '.join(answer.names)}] as peers, but {name} lists "
+                f"[{', '.join(own.names)}]: correct one list"
+            )
     if silent:
         return f"a new {program.whole} needs all of its peers, and {_describe_unreachable(silent)}"
     founder = (with_data or own.names)[0]
     if founder != name:
-        return f"all peers are empty, and {founder} founds the {program.whole}"
+        return f"all peers are empty, and {founder} will bootstrap the {program.whole}"
     if missing_permit and not own.has_data:
         return (
             f"all peers are empty, and bootstrap is false: mount their disks or restore their data. For a new, empty "
@@ -134,15 +137,15 @@ def _describe_conflicting_data(with_data: list[str], running: list[str], program
     """Return the error message for several peers that each have their own data for the cluster."""
     first = with_data[0]
     others = ", ".join([*with_data[1:], *running])
-    advice = "Stop all of them but the one whose data shall count, and move their data away"
+    advice = "Stop all of them except the peer whose data you want to keep, and move their data away"
     if running:
         advice = (
             f"They run as a {program.whole}. For {first} to join them, stop it and move its data away. Only if "
-            f"{first} was restored or recovered to replace them, do that with theirs"
+            f"{first} was restored or recovered to replace them, stop them and move their data away instead"
         )
     return (
-        f"{first} has data with which it would found the {program.whole}, but these have data too: {others}. {advice}. "
-        "Of a peer that is the folder `store` in data_dir, of a gateway all of data_dir"
+        f"{first} has data with which it would bootstrap the {program.whole}, but these have data too: {others}. "
+        f"{advice}. A registry peer's data are the folder `store` in data_dir; a gateway's are all of data_dir"
     )
 
 
@@ -152,7 +155,7 @@ def _decide_join(
     """Return how this voter joins the cluster of the running peers in `stores`, or the reason why it cannot yet."""
     if len({standing.identity.cluster_id for standing in stores.values()}) > 1:
         clusters = ", ".join(f"{other} of {standing.identity.cluster_id}" for other, standing in sorted(stores.items()))
-        return f"peers of several {program.whole}s answer ({clusters}): correct the list of peers"
+        return f"peers of several {program.whole}s respond ({clusters}): correct the list of peers"
     newest = max(
         stores.values(),
         key=lambda standing: (standing.identity.epoch, standing.identity.membership_generation, standing.commit),
@@ -162,7 +165,7 @@ def _decide_join(
     if member is None:
         return (
             f"{name} is not a peer of the running {program.whole}, which has {', '.join(sorted(membership.members))}: "
-            f"`{program.name} peer add` adds it, and so does a gateway that leads and has it in its list"
+            f"`{program.name} peer add` adds it. The leader of a gateway group also adds the peers in its own list"
         )
     if member.raft not in ("", own.address):
         return f"the {program.whole} has {name} at {member.raft}, not at {own.address}: see `{program.name} peer move`"
@@ -190,4 +193,4 @@ def _as_learner(join: Join, member: Member, stores: Mapping[str, Standing], sile
 
 
 def _describe_unreachable(silent: Mapping[str, str]) -> str:
-    return "; ".join(f"{other} does not answer ({why})" for other, why in sorted(silent.items()))
+    return "; ".join(f"{other} does not respond ({why})" for other, why in sorted(silent.items()))

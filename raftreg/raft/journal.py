@@ -88,7 +88,9 @@ class Journal:
         if self._stash and self._take_back(idx, term):
             return
         if self._log and idx != self._log[-1].log_index + 1:
-            raise RuntimeError(f"log index {idx} does not follow {self._log[-1].log_index}")
+            raise RuntimeError(
+                f"cannot append log entry {idx}: it does not follow the last entry, {self._log[-1].log_index}"
+            )
         command = bytes(command)
         self._log.append(LogEntry(command, idx, term))
         self.bytes += len(command)
@@ -103,7 +105,9 @@ class Journal:
         """
         offset = idx - self._stash[0].log_index
         if offset < 0:
-            raise RuntimeError(f"log index {idx} lies before the hidden tail at {self._stash[0].log_index}")
+            raise RuntimeError(
+                f"cannot append log entry {idx}: the truncated part of the log begins at {self._stash[0].log_index}"
+            )
         if offset < len(self._stash) and self._stash[offset].term == term:
             entry = self._stash[offset]
             self._forget(self._stash[:offset])
@@ -127,7 +131,7 @@ class Journal:
 
     def _hide(self, position: int) -> None:
         if self._stash:
-            raise RuntimeError("a second truncation within one message")
+            raise RuntimeError("the Raft log got a second truncation while one message was handled")
         hidden = self._log[position:]
         self.bytes -= sum(len(entry.command) for entry in hidden)
         self._stash = hidden
@@ -153,7 +157,10 @@ class Journal:
 
     def _restore(self) -> None:
         if self._log and self._stash[0].log_index != self._log[-1].log_index + 1:
-            raise RuntimeError(f"hidden tail at {self._stash[0].log_index} does not follow {self._log[-1].log_index}")
+            raise RuntimeError(
+                f"cannot restore the truncated log entries: index {self._stash[0].log_index} "
+                f"does not follow the last entry, {self._log[-1].log_index}"
+            )
         self._log.extend(self._stash)
         self.bytes += sum(len(entry.command) for entry in self._stash)
         self._stash = []

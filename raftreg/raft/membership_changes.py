@@ -49,7 +49,7 @@ class MembershipChanges:
         the entry is committed; it is never called if leadership is lost first.
         """
         if self._wanted is not None:
-            done("another change is under way")
+            done("another membership change is under way")
         else:
             self._wanted = wanted, done
 
@@ -78,7 +78,7 @@ class MembershipChanges:
         if not self._status.has_applied_own_term():
             return f"{name} has not committed an entry as a leader yet"
         if not self.none_pending():
-            return "the last change is not committed yet"
+            return "the last membership change is not committed yet"
         if wanted.index != self._members.effect.index:
             return "the voters have changed meanwhile; try again"
         if name not in wanted.voters:

@@ -276,7 +276,7 @@ class RaftNode:
         call if leadership is lost first; see `on_leadership`.
         """
         if len(payload) >= engine.ENTRY_BYTES_MAX:
-            raise ValueError(f"an entry of {len(payload)} bytes; the limit is {engine.ENTRY_BYTES_MAX}")
+            raise ValueError(f"a log entry of {len(payload)} bytes is too large; the limit is {engine.ENTRY_BYTES_MAX}")
         self.core.queue(engine.regular_entry(payload), lambda result: self._completed.append((done, result)))
 
     def transfer_leadership(self, to: str | None = None) -> bool:
@@ -462,8 +462,8 @@ class RaftNode:
                 self.digests.note(index)
             return result
         except Exception as error:
-            logger.exception("entry %d cannot be applied", index)
-            self._fatal(f"entry {index} cannot be applied: {error!r}")
+            logger.exception("log entry %d cannot be applied", index)
+            self._fatal(f"log entry {index} cannot be applied: {error!r}")
             raise
 
     def _seek_votes(self) -> None:
@@ -475,16 +475,22 @@ class RaftNode:
         if not has_fields(message):
             logger.warning("malformed %r message from %s ignored", message.get("type"), peer)
         elif not self._accepts(peer, message["type"]):
-            logger.warning("%s from %s ignored", message["type"], peer)
+            logger.warning("%s message from %s ignored: that peer's role does not allow it", message["type"], peer)
         elif message["type"] in _TERM_RAISING_TYPES and message["term"] > self.term + _TERM_STEP_MAX:
-            logger.warning("%s from %s ignored: term %d after %d", message["type"], peer, message["term"], self.term)
+            logger.warning(
+                "%s message from %s ignored: its term %d is implausibly far above this peer's term %d",
+                message["type"],
+                peer,
+                message["term"],
+                self.term,
+            )
             self.core.adopt_term(self.term + _TERM_STEP_MAX)
         elif self._mailbox.handle(peer, message):
             pass
         elif has_raft_content(message):
             self._deliver(peer, cast("RaftMessage", message))
         else:
-            logger.warning("malformed %s from %s ignored", message["type"], peer)
+            logger.warning("malformed %s message from %s ignored", message["type"], peer)
 
     def _accepts(self, peer: str, kind: str) -> bool:
         """Return whether to handle a message of this type from this peer. Observers may send only `FROM_OBSERVERS`.
@@ -513,7 +519,7 @@ class RaftNode:
         if self.journal.replaced is not None and self.journal.replaced <= applied:
             self._fatal(
                 f"{peer} replaces entry {self.journal.replaced}, which is committed and applied here: the disks of "
-                "other voters were put back to an older state. Stop all voters, and run "
+                "other voters were rolled back to an older state. Stop all voters, and run "
                 f"{self.store.program.recover} for the one with the longest log"
             )
         if message["type"] == "append_entries":
@@ -522,7 +528,7 @@ class RaftNode:
     def _after_append(self, peer: str, message: AppendEntries) -> None:
         if "serialized" in message and self.applied != max(self._applied_index(self.store.view()), 1):
             # pysyncobj swallows what goes wrong while it rebases the log on a snapshot.
-            self._fatal(f"log and state disagree after a snapshot: {self.applied} is applied by the one only")
+            self._fatal(f"log and state disagree after a snapshot: the state is not at applied index {self.applied}")
         if message["term"] == self.term:
             self.status.heard_leader()
             self.reads.heard_leader(message)
@@ -567,7 +573,7 @@ class RaftNode:
         try:
             self._commit()
         except Exception as error:
-            self._fatal(f"the need to recover cannot be written: {error!r}")
+            self._fatal(f"cannot record on disk that this voter must recover: {error!r}")
             raise
 
     def _finish_recovery(self) -> None:

@@ -40,4 +40,4 @@ class PositionReports:
                 {name: Position(*fields) for name, fields in message["positions"].items() if name in others}
             )
         else:
-            logger.warning("malformed positions from %s ignored", peer)
+            logger.warning("ignoring a malformed report of the voters' log positions from %s", peer)

@@ -109,14 +109,19 @@ class Scrubber:
             running.findings.append(f"the rows cannot be read: {error!r}")
             over = True
         for sentence in running.findings[known:]:
-            logger.critical("scrub: %s", sentence)
+            logger.critical("the scrub found corruption: %s", sentence)
         if len(running.findings) > known:
             self._found(f"a scrub found that {running.findings[0]}")
         return over
 
     def _finish(self) -> None:
         assert self._pass is not None
-        logger.info("scrub: pass %d over %d rows, %d findings", self.begun, self._pass.rows, len(self._pass.findings))
+        logger.info(
+            "scrub: pass %d checked %d rows and found %d problems",
+            self.begun,
+            self._pass.rows,
+            len(self._pass.findings),
+        )
         self._findings = self._pass.findings
         self._drop()
         self._fast = False

@@ -102,7 +102,7 @@ class SpoolReader:
         end = frame_end(self._file, written)
         if end is None or (end == written and not complete):
             if complete:
-                raise Malformed("the file ends before its trailer")
+                raise Malformed("the snapshot file ends before its trailer")
             return None
         chunk = read_chunk(self._file)
         assert chunk is not None
@@ -206,7 +206,7 @@ class SpoolKeeper:
                 reader_max_s=self._limits.snapshot_reader_max_s,
             )
         except OSError as error:
-            self.fail(f"no process can be started that copies a snapshot: {error}")
+            self.fail(f"cannot start the process that copies a snapshot: {error}")
 
     def _copy_inline(self, spool: Spool, index: int, chunk_bytes: int) -> None:
         limits = self._limits
@@ -250,7 +250,7 @@ class SpoolKeeper:
                 self._found_damage("the rows are not what was written")
                 return
             if succeeded is False:
-                raise OSError("the process that copies ended early; its messages stand above")
+                raise OSError("the copying process ended early; see its messages earlier in the log")
             spool.read_header()
         except (Malformed, OSError) as error:
             self.fail(f"copying a snapshot failed: {error}")

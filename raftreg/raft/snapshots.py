@@ -210,9 +210,9 @@ class Snapshots:
         will need a new snapshot.
         """
         self._trouble = (
-            f"{', '.join(sorted(self._served))} took so long over a snapshot that the log grew above "
-            f"limits.log_serving_bytes_max ({self._limits.log_serving_bytes_max}); it starts again. Let writers wait, "
-            "or raise the limit"
+            f"{', '.join(sorted(self._served))} took so long to receive a snapshot that the log grew above "
+            f"limits.log_serving_bytes_max ({self._limits.log_serving_bytes_max}); the transfer starts again. "
+            "Pause the writing clients, or raise the limit"
         )
         logger.error("%s", self._trouble)
         self._given_up = set(self._served)
@@ -284,7 +284,7 @@ class Snapshots:
                 return None
             following = sender.reader.take()
         except (Malformed, OSError) as error:
-            self.spool.fail(f"the spool of a snapshot cannot be read: {error!r}")
+            self.spool.fail(f"the snapshot file for a lagging peer cannot be read: {error!r}")
             return None
         if following is None:
             return None
@@ -390,7 +390,7 @@ class Snapshots:
     def _start(self, content: Content) -> bool:
         self._forget_incoming()
         if self._store.abandoned_generations > _ABANDONED_MAX:
-            return self._refuse("earlier incomplete ones are still being deleted")
+            return self._refuse("earlier incomplete snapshots are still being deleted")
         if self._is_newer(content.index):
             self._incoming = content
             self._guarded(self._store.begin_install)
@@ -427,7 +427,7 @@ class Snapshots:
         except Exception as error:
             return self._refuse(f"its state can't be read: {error!r}")
         if max(installed, 1) != incoming.index:
-            return self._refuse(f"its rows say index {installed}, its header {incoming.index}")
+            return self._refuse(f"its rows are at log index {installed}, but its header states {incoming.index}")
         return True
 
     def _refuse(self, why: str) -> bool:
@@ -453,8 +453,8 @@ class Snapshots:
         """
         incoming = self._incoming
         if incoming is None:
-            self._fatal("a snapshot was to be installed that has not arrived")
-            raise RuntimeError("no snapshot")
+            self._fatal("cannot install a snapshot, because none has been received")
+            raise RuntimeError("no snapshot has been received for installation")
         self._guarded(self._store.flip_generation)
         self._incoming = None
         self.installed += 1

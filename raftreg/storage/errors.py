@@ -25,6 +25,6 @@ DAMAGE = (DamagedRecord, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.Inval
 def damaged(peer: str | None, path: Path, what: str, program: Program = REGISTRY) -> StoreError:
     """Return the error for a corrupt store, with advice for the operator. `what` describes the corruption."""
     return StoreError(
-        f"the store of peer {peer or 'unknown'} in {path} is damaged: {what}. What is on this disk cannot be trusted: "
+        f"the store of peer {peer or 'unknown'} in {path} is corrupt: {what}. What is on this disk cannot be trusted: "
         f"check the disk, move this directory away and run `{program.name} rejoin`."
     )

@@ -193,14 +193,14 @@ def read_chunk(file: BinaryIO) -> Chunk | None:
         return None
     length = int.from_bytes(prefix, "big")
     if length > _BYTES_MAX:
-        raise Malformed(f"a frame of {length} bytes")
+        raise Malformed(f"a snapshot frame of {length} bytes exceeds the size limit")
     frame = file.read(length) if len(prefix) == _LENGTH.size else b""
     try:
         parts = msgpack.unpackb(frame)
     except (ValueError, msgpack.exceptions.UnpackException) as error:
-        raise Malformed(f"a frame cannot be read: {error}") from error
+        raise Malformed(f"a snapshot frame cannot be read: {error}") from error
     if type(parts) is not list or _kinds(parts) != [bytes, int, int, bytes]:
-        raise Malformed("a frame is not a chunk")
+        raise Malformed("a snapshot frame does not contain a chunk")
     return Chunk(*parts)
 
 
@@ -233,14 +233,14 @@ class Content:
         """Start decoding a snapshot from its header chunk. Raises Malformed."""
         kind, *parts = _open(first)
         if kind != _HEADER or not is_first(first):
-            raise Malformed("a snapshot begins with its header")
+            raise Malformed("the snapshot does not begin with a header")
         if len(parts) != 2 or not all(type(entry) is tuple and _kinds(entry) == [bytes, int, int] for entry in parts):
-            raise Malformed("its header does not name two log entries")
+            raise Malformed("the snapshot's header does not name two log entries")
         self.snapshot_id = first.snapshot_id
         self.entries = (LogEntry(*parts[0]), LogEntry(*parts[1]))
         last, previous = self.entries
         if last.log_index != previous.log_index + 1 or not 0 <= previous.term <= last.term:
-            raise Malformed("its header does not name two successive log entries")
+            raise Malformed("the snapshot's header does not name two successive log entries")
         self.next_sequence = 1
         self.rows = 0
         self.content_bytes = 0
@@ -256,7 +256,7 @@ class Content:
         Malformed.
         """
         if (chunk.snapshot_id, chunk.sequence) != (self.snapshot_id, self.next_sequence):
-            raise Malformed(f"chunk {chunk.sequence} arrived where {self.next_sequence} was due")
+            raise Malformed(f"snapshot chunk {chunk.sequence} arrived where {self.next_sequence} was due")
         self.next_sequence += 1
         return _open(chunk)
 
@@ -270,7 +270,7 @@ class Content:
             rows: list[Row] = list(chain.from_iterable(self.lists(parts[0])))
             return self._checked(rows)
         if kind != _TRAILER or parts != [self.rows, self._checksum.digest()]:
-            raise Malformed("row count or checksum of the whole does not match")
+            raise Malformed("the snapshot's row count or checksum does not match its trailer")
         return None
 
     def lists(self, compressed: Any) -> list[tuple[Any, ...]]:
@@ -286,15 +286,15 @@ class Content:
         unpacker.feed(content)
         lists: list[tuple[Any, ...]] = _unpacked(lambda: list(unpacker))
         if unpacker.tell() != len(content) or not set(map(type, lists)) <= {tuple}:
-            raise Malformed("the content of a chunk is not lists")
+            raise Malformed("a snapshot chunk contains something other than lists")
         return lists
 
     def _checked(self, rows: list[Any]) -> list[Row]:
         # Sets of types and lengths: a loop over the rows would take longer than storing them.
         if not set(map(type, rows)) <= {tuple} or not set(map(len, rows)) <= {2}:
-            raise Malformed("its rows are not pairs")
+            raise Malformed("the snapshot's rows are not pairs of key and value")
         if not set(map(type, chain.from_iterable(rows))) <= {bytes}:
-            raise Malformed("its rows are not pairs of bytes")
+            raise Malformed("the snapshot's rows are not pairs of bytes")
         self.rows += len(rows)
         return rows
 

@@ -184,7 +184,7 @@ class Store:
         try:
             return self.env.open_db(name, txn=self.txn, create=not self._read_only)
         except lmdb.NotFoundError:
-            raise NeverStarted(f"{self.path} is of a peer that was never started; nothing is in it yet.") from None
+            raise NeverStarted(f"{self.path} belongs to a peer that was never started; nothing is in it yet.") from None
 
     def _check_identity(self, peer: str | None, peers: Iterable[str] | None, cluster_id: str | None) -> Identity:
         row = self.txn.get(IDENTITY, db=self._meta)
@@ -448,9 +448,9 @@ class Store:
             try:
                 added = cursor.putmulti(rows, append=True)
             except lmdb.BadValsizeError as error:
-                raise ValueError(f"a row has no possible key: {error}") from error
+                raise ValueError(f"a snapshot row has an empty or overlong key: {error}") from error
             if added != (len(rows), len(rows)):
-                raise ValueError("its rows are out of order")
+                raise ValueError("the snapshot's rows are out of order")
 
     def installing_view(self) -> View:
         assert self._installing is not None
@@ -488,7 +488,7 @@ class Store:
 
     def _check_generation(self) -> None:
         if self.generation in self._garbage_generations:
-            raise StoreError(f"{self.path}: the current generation {self.generation} is marked for deletion")
+            raise StoreError(f"{self.path}: the current state (generation {self.generation}) is marked for deletion")
 
     def reclaim(self, rows_max: int, whole_rows_max: int = 0) -> int:
         """Delete up to `rows_max` rows of an obsolete state database, or all of it if at most `whole_rows_max` are

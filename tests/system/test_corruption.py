@@ -74,7 +74,7 @@ async def test_a_peer_with_a_corrupt_row_stops_and_rejoins_while_writes_continue
             await make_lead(cluster, peer)
             await verify(cluster, status=1)
         await asyncio.to_thread(
-            assert_ended_fatally, cluster.processes[peer], "a scrub found that", "the data are damaged"
+            assert_ended_fatally, cluster.processes[peer], "a scrub found that", "the data are corrupt"
         )
         await load.progress(50)
         await rejoin(cluster, peer)

@@ -111,7 +111,7 @@ async def test_a_blocked_peer_exits_and_the_others_continue(make_cluster: MakeCl
     await start(cluster, {"b": "hanging-turn"})
     async with cluster.client(DEADLINE_S) as client:
         first = await client.allocate_ids(UNLUCKY)
-        assert_ended_fatally(cluster.processes["b"], "a tick has taken more than")
+        assert_ended_fatally(cluster.processes["b"], "a Raft tick has taken more than")
         assert (await client.allocate_ids(1))[0] > first[1]
 
 

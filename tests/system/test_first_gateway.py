@@ -146,7 +146,7 @@ def test_behind_address_translation_the_gateway_listens_on_all_addresses(token: 
 
 
 def test_a_wrong_token_makes_nothing(token: str, file: Path) -> None:
-    assert "no token of `raftreg gateway add`" in said(zonegw, "init", "--join", token[:-40], status=1)
+    assert "not a token from `raftreg gateway add`" in said(zonegw, "init", "--join", token[:-40], status=1)
     assert "for another command" in said(raftreg, "join", token, file.parent, status=1)
     assert not file.parent.exists()
 

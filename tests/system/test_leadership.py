@@ -86,5 +86,7 @@ async def test_an_impossible_transfer_is_refused_with_the_reason(cluster: Cluste
     to = to or next(peer for peer in cluster.peers if peer != leader)
     await asyncio.to_thread(cluster.kill, to) if to in cluster.peers else None
     output = await command(cluster, "leader", "transfer", "--to", to, status=1)
-    assert output.startswith(f"raftreg: {to} is away" if to in cluster.peers else "raftreg: 'nobody' is no voter")
+    assert output.startswith(
+        f"raftreg: {to} is unreachable" if to in cluster.peers else "raftreg: 'nobody' is not a voter"
+    )
     assert await asyncio.to_thread(cluster.wait_leader) == leader

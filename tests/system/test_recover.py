@@ -178,7 +178,7 @@ def test_recover_refuses_what_would_lose_more_than_it_must(
     refused("1 or more", "--from-survivor", survivor, "--id-floor", 0)
     host, port = config.load(survivor).raft_peers["b"].split(":")
     with socket.create_server((host, int(port))):
-        refused("a program answers", "--from-survivor", survivor)
+        refused("a program is listening", "--from-survivor", survivor)
     with serving(survivor):
         assert wait_until(lambda: in_use(survivor), READY_S)
         refused("is running", "--from-survivor", survivor)
@@ -218,7 +218,7 @@ def test_a_survivor_enters_the_new_epoch_in_one_transaction(survivor: Path) -> N
 @pytest.mark.slow
 def test_an_observer_is_no_survivor(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"), "--observer", f"ams=127.0.0.1:{free_ports(1)[0]}")
-    assert "is of an observer" in raftreg("recover", "--from-survivor", directory / "ams", "--yes", status=1)
+    assert "holds an observer" in raftreg("recover", "--from-survivor", directory / "ams", "--yes", status=1)
 
 
 @pytest.mark.slow
@@ -245,7 +245,7 @@ def test_a_running_voter_that_was_added_later_prevents_a_recovery(
             store.put_members(encode(Membership(3, {"a": Member(), "d": Member(address, "")}), store.identity))
             store.commit()
         assert main(["recover", "--from-survivor", str(survivor), "--yes"]) == 1
-        assert f"a program answers at {address}" in capsys.readouterr().err
+        assert f"a program is listening at {address}" in capsys.readouterr().err
 
 
 @pytest.mark.slow

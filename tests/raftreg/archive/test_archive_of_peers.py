@@ -154,7 +154,7 @@ async def test_a_backup_brings_back_a_lost_archive_which_expires_later(tmp_path)
         start = whole.index(directory(cluster, "a").names()[0].encode())
         for at in (start - 9, start - 5, start + 7, start + 99):
             (tmp_path / "bad").write_bytes(whole[:at] + bytes((whole[at] ^ 2,)) + whole[at + 1 :])
-            with pytest.raises(backup.BackupError, match="damaged"):
+            with pytest.raises(backup.BackupError, match="corrupt"):
                 backup.verify(tmp_path / "bad")
 
         sound = directory(cluster, "a").read(name)

@@ -30,7 +30,7 @@ from tests.raftreg.cli.test_main import peer_arguments, raftreg
 
 IMAGES = 1500
 BATCH = 250
-REFUSED = r"is damaged|is not a backup, or is incomplete|has format \d+, this release reads format"
+REFUSED = r"is corrupt|is not a backup, or is incomplete|has format \d+, this release reads format"
 HEAD_BYTES, FOOTER_BYTES = 16, 28
 
 
@@ -212,9 +212,9 @@ def test_a_damaged_backup_makes_no_store(tmp_path: Path, file: Path, whole: byte
     raftreg("init", directory, *peer_arguments("a"))
     shutil.rmtree(directory / "a" / "store")
     file.write_bytes(whole[: len(whole) // 2] + bytes(8) + whole[len(whole) // 2 + 8 :])
-    assert "is damaged" in raftreg("recover", "--from-backup", file, directory / "a", "--yes", status=1)
+    assert "is corrupt" in raftreg("recover", "--from-backup", file, directory / "a", "--yes", status=1)
     configured = stored_peer.below(directory / "a")[0]
-    with pytest.raises(BackupError, match="is damaged"):
+    with pytest.raises(BackupError, match="is corrupt"):
         recovery.from_backup(configured, file, epoch=None, id_floor=None, now_us=1)
     assert not configured.has_store
     assert list((directory / "a").glob(".recover*")) == []

@@ -121,7 +121,7 @@ def test_a_backup_restores_with_its_folder_and_says_what_it_lacks_alone(peer, tm
     start = whole.index(peer.names[0].encode())
     for at in range(start - 9, start + 91, 3):
         alone.write_bytes(whole[:at] + bytes((whole[at] ^ 1,)) + whole[at + 1 :])
-        with pytest.raises(BackupError, match="damaged"):
+        with pytest.raises(BackupError, match="corrupt"):
             backup.verify(alone)
     alone.write_bytes(whole)
     advice = f"2 archive files are missing, unreadable or corrupt in {tmp_path / peer.folder.path.name}"

@@ -304,7 +304,7 @@ async def test_failures_are_reported_until_the_next_success(tmp_path: Path) -> N
     async with keeping(scheduled(peer, directory)) as (keeper, failures):
         await until(lambda: len(failures) >= 2, "two failures")
         (error,) = keeper.errors()
-        assert "there is none yet" in error
+        assert "no earlier backup is known" in error
         assert "in the way" in error
         directory.parent.unlink()
         directory.parent.mkdir()
@@ -323,7 +323,7 @@ async def test_a_process_that_is_killed_or_hangs_is_a_failure_and_leaves_the_pee
         pid = await _child_pid()
         os.kill(pid, signal.SIGKILL)
         await until(lambda: failures == [backup_run.DIED], "a failure")
-        assert "lost" in keeper.errors()[0]
+        assert "running the backup failed" in keeper.errors()[0]
     # Stopped as a process is whose disk hangs; nothing is heard of it, so it is killed.
     hurried = scheduled(peer, tmp_path / "others", snapshot_reader_max_s=1.0, every_s=3600.0)
     with pytest.MonkeyPatch.context() as patch:

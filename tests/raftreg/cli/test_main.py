@@ -132,7 +132,7 @@ def test_a_cluster_is_initialised_once(directory: Path) -> None:
 def test_init_is_refused_if_an_address_is_in_use(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         peer = f"a=127.0.0.1:{taken.getsockname()[1]},127.0.0.1:{free_ports(1)[0]}"
-        assert "a program answers" in raftreg("init", directory, "--peer", peer, status=1)
+        assert "a program is listening" in raftreg("init", directory, "--peer", peer, status=1)
         assert not directory.exists()
         raftreg("init", directory, "--peer", peer, "--offline")
 
@@ -152,7 +152,7 @@ def test_init_is_refused_if_an_address_is_in_use(directory: Path) -> None:
         (["--gateway", "x=a;b"], "use up to 63"),
         (["--gateway", "x=a", "--gateway", "x=b"], "listed twice"),
         (["--client", "a/b"], "use up to 63"),
-        (["--client", "operator"], "is made in any case"),
+        (["--client", "operator"], "is always created"),
     ],
 )
 def test_an_invalid_plan_is_refused_and_creates_nothing(directory: Path, arguments: list[str], sentence: str) -> None:

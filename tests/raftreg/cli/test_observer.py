@@ -154,6 +154,6 @@ def test_an_observer_needs_the_certificate_authority_and_an_unused_address(direc
     with serving(directory / "a"):
         wait_until_ready(directory, "a")
         taken = config.load(directory / "a").api_listen
-        assert "a program answers" in raftreg("observer", "add", directory, f"ams={taken}", status=1)
+        assert "a program is listening" in raftreg("observer", "add", directory, f"ams={taken}", status=1)
     (directory / "ca.key").rename(tmp_path / "ca.key")
     assert "no ca.key" in raftreg("observer", "add", directory, f"ams={address()}", status=1)

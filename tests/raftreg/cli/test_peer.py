@@ -277,7 +277,7 @@ def test_a_change_is_refused_while_a_peer_is_running(directory: Path) -> None:
     wanted = arguments_of(directory, "abc")
     with serving(directory / "a"):
         wait_until_ready(directory, "a")
-        assert "a program answers" in raftreg("peer", "rewrite", copy, *wanted, status=1)
+        assert "a program is listening" in raftreg("peer", "rewrite", copy, *wanted, status=1)
     assert "generation 2" in raftreg("peer", "rewrite", copy, *wanted)
 
 
@@ -334,7 +334,7 @@ def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
     stranger = directory.parent / "stranger"
     raftreg("init", stranger, *peer_arguments("x"))
     shutil.rmtree(directory / "c" / "store")
-    assert "no other peer of c's cluster answers" in raftreg("rejoin", directory / "c", status=1)
+    assert "no other peer of c's cluster responds" in raftreg("rejoin", directory / "c", status=1)
     with serving(stranger / "x"):
         wait_until_ready(stranger, "x")
         file = directory / "c" / "raftreg.toml"
@@ -342,7 +342,7 @@ def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
         elsewhere = config.load(stranger / "x").api_listen
         changed = file.read_text().replace(made.api_peers["a"], f"https://{elsewhere}")
         file.write_text(changed.replace(made.api_peers["b"], f"https://{elsewhere}"))
-        assert "no other peer of c's cluster answers" in raftreg("rejoin", directory / "c", status=1)
+        assert "no other peer of c's cluster responds" in raftreg("rejoin", directory / "c", status=1)
         # Even with certificates that the stranger accepts, its cluster is not ours.
         shutil.rmtree(directory / "c" / "tls")
         shutil.copytree(stranger / "x" / "tls", directory / "c" / "tls")

@@ -99,7 +99,7 @@ async def test_a_dead_machine_is_replaced_with_two_commands_even_under_its_name(
         made = [await create(registry, UUIDS[0])]
         refusal = raftreg("peer", "remove", "b", *at, status=1)
         assert "the registry would stop" in refusal
-        assert "Start c, or remove what is lost for good first" in refusal
+        assert "Start c, or first remove the voters that are lost for good" in refusal
         with waiting("peer", "replace", "c", "c", *addresses(), *at) as token:
             running.enter_context(joined(token, tmp_path / "new c"))
         made.append(await create(registry, UUIDS[1]))
@@ -169,8 +169,8 @@ def test_changes_that_are_not_possible_are_refused_before_anything_happens(
             (("add", "b", "--raft", "nowhere", "--api", "127.0.0.1:1"), "HOST:PORT"),
             (("add", "b c", *free), "letters, digits"),
             (("remove", "a"), "a is the only voter; add another one first"),
-            (("remove", "x"), "'x' is no voter or learner; there are a"),
-            (("promote", "x"), "'x' is no voter or learner"),
+            (("remove", "x"), "'x' is not a voter or learner; the peers are a"),
+            (("promote", "x"), "'x' is not a voter or learner"),
         ):
             assert reason in raftreg("peer", *arguments, *at, status=1)
         said = json.loads(raftreg("peer", "add", "b", *free, "--no-wait", "--json", *at))
@@ -197,7 +197,7 @@ def test_a_token_opens_its_own_invitation_only_and_expires(tmp_path: Path, monke
     token, other = (Token.make(authority, ["https://x:3"]) for _ in range(2))
     sealed = token.seal(invitation)
     assert Token.parse(str(token)).open_as(sealed, joining.Invitation) == invitation
-    with pytest.raises(InitError, match="changed on its way"):
+    with pytest.raises(InitError, match="altered in transit"):
         other.open_as(sealed, joining.Invitation)
     monkeypatch.setattr(joining, "VALID_S", -60)
     expired = Token.make(authority, [])

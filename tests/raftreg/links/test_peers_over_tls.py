@@ -290,7 +290,7 @@ async def test_nothing_after_a_refused_hello_is_read(tmp_path: Path) -> None:
         ({"membership_generation": 7}, "generation 7"),
         ({"voters": ["a", "b", "c"]}, "voters of generation 1 are ['a', 'b', 'c'], those of a are a, b"),
         ({"previous_voters": ["a"]}, "previous_voters of generation 1 are ['a']"),
-        ({"type": "append_entries"}, "starts with a peer's certificate and a hello"),
+        ({"type": "append_entries"}, "needs a peer's certificate and must begin with a hello"),
         ({"last_index": "far"}, "incomplete or malformed"),
         ({"recovered": [1, 2, 3]}, "incomplete or malformed"),
         ({"term": 1 << 63}, "incomplete or malformed"),

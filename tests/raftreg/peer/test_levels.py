@@ -343,7 +343,7 @@ async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_pat
             await cluster.start("a")
             await cluster.start("b")
             await cluster.leader()
-            with pytest.raises(errors.LevelHeldBack, match=r"voter c \(away\)") as held:
+            with pytest.raises(errors.LevelHeldBack, match=r"voter c \(unreachable\)") as held:
                 await client.raise_level()
             assert held.value.details["by"] == [{"kind": "voter", "name": "c", "level": None}]
             with pytest.raises(errors.LevelNotInForce):
@@ -411,7 +411,7 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
             await cluster.stop("a")
             await cluster.start("a")
             await cluster.leader()
-            with pytest.raises(errors.LevelHeldBack, match=r"gateway ams-1 \(not heard since this peer leads\)"):
+            with pytest.raises(errors.LevelHeldBack, match=r"gateway ams-1 \(no heartbeat since the election\)"):
                 await client.raise_level()
             await gateway.heartbeat("ams", "ams-1", level=LEVEL)
             assert await client.raise_level() == LEVEL

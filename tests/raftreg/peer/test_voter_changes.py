@@ -53,7 +53,7 @@ async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowin
     cluster = make_growing("ABC")
     for name in "BC":
         cluster.nodes["A"].core.forget_match(name)
-    with pytest.raises(NoQuorum, match="waits for the first answer of B"):
+    with pytest.raises(NoQuorum, match="waits for the first response from B"):
         await changes_of(cluster, "A").remove("C")
     cluster.settle()
     cluster.isolate("B")

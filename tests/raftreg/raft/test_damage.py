@@ -37,7 +37,7 @@ def test_a_deviating_voter_keeps_running_until_the_others_are_a_connected_majori
     a_period(cluster, times=2)
     assert cluster.dead == {}
     assert cluster.nodes["B"].damage.found is not None
-    assert "when the others can spare it" in cluster.nodes["B"].damage.errors()[0]
+    assert "once the others have a quorum without it" in cluster.nodes["B"].damage.errors()[0]
     assert any("peer B" in error for error in cluster.nodes["A"].damage.errors())
     acknowledged = write(cluster, "A", ["with the damaged one"])
     cluster.settle()
@@ -113,7 +113,7 @@ def test_a_voter_stops_before_it_replaces_what_it_has_applied(make_cluster: Make
     cluster.settle("AB")
     cluster.bring_back("C")
     cluster.settle(times=3)
-    assert "other voters were put back to an older state" in cluster.dead["C"]
+    assert "other voters were rolled back to an older state" in cluster.dead["C"]
     store = Store(cluster.directory / "C", map_size_bytes=1 << 30)
     try:
         assert b"lost 7" in [bytes(value) for _, value in store.view().scan(b"value:", b"value:\xff")]

@@ -32,8 +32,8 @@ def test_the_first_voter_founds_with_the_disks_of_all_unless_another_brings_data
     found = decided("a", b=empty("b"), c=empty("c"))
     assert isinstance(found, Found)
     assert (found.identity.peers, found.identity.first_disks) == (NAMES, FIRST.first_disks)
-    assert "a founds" in decided("b", a=empty("a"), c=empty("c"))
-    assert "c founds" in decided("a", b=empty("b"), c=empty("c", has_data=True))
+    assert "a will bootstrap" in decided("b", a=empty("a"), c=empty("c"))
+    assert "c will bootstrap" in decided("a", b=empty("b"), c=empty("c", has_data=True))
     assert isinstance(decided("c", empty("c", has_data=True), a=empty("a"), b=empty("b")), Found)
 
 
@@ -66,8 +66,13 @@ def test_a_learner_begins_only_when_every_voter_knows_it_as_one():
 @pytest.mark.parametrize(
     ("name", "own", "answers", "reason"),
     [
-        ("a", None, {"b": empty("b"), "c": "refused"}, "c does not answer (refused)"),
-        ("a", None, {"b": empty("b", names=("a", "b")), "c": empty("c")}, "b lists [a, b], but a [a, b, c]"),
+        ("a", None, {"b": empty("b"), "c": "refused"}, "c does not respond (refused)"),
+        (
+            "a",
+            None,
+            {"b": empty("b", names=("a", "b")), "c": empty("c")},
+            "b lists [a, b] as peers, but a lists [a, b, c]",
+        ),
         ("a", None, {"b": running(), "c": running(cluster_id="two")}, "b of one, c of two"),
         ("a", None, {"b": empty("b", has_data=True), "c": running()}, "too: c. They run as a registry. For b to"),
         ("a", empty("a", has_data=True), {"b": empty("b", has_data=True), "c": empty("c")}, "have data too: b"),

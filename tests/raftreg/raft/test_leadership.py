@@ -79,7 +79,7 @@ async def test_leadership_goes_to_the_voter_with_the_longest_log_that_does_not_r
     b = Services(cluster, "B")
     refused = await b.transfer("C").outcome()
     assert isinstance(refused, errors.TransferFailed)
-    assert "C recovers" in refused.message
+    assert "C is recovering" in refused.message
     transfer = await b.transfer().started()
     await go_on(cluster, 1)
     assert (await transfer.outcome())["to"] == "A"
@@ -129,7 +129,7 @@ async def test_a_transfer_to_a_voter_that_cannot_lead_is_refused_with_the_reason
     cluster.isolate("C")
     away = await a.transfer("C").outcome()
     assert isinstance(away, errors.TransferFailed)
-    assert "C is away" in away.message
+    assert "C is unreachable" in away.message
     elsewhere = await b.transfer("A").outcome()
     assert isinstance(elsewhere, errors.NotLeader)
     assert elsewhere.leader == "A"

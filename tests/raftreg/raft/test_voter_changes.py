@@ -271,7 +271,7 @@ def test_a_leader_refuses_changes_that_could_split_the_voters(make_growing: Make
     cluster.tick("A")
     second = cluster.change("A", without("B"))
     cluster.tick("A")
-    assert (first, second) == ([], ["the last change is not committed yet"])
+    assert (first, second) == ([], ["the last membership change is not committed yet"])
     cluster.heal("A")
     cluster.settle()
     assert first == [None]

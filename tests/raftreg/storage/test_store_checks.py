@@ -106,7 +106,7 @@ def test_an_intact_store_starts(stopped: Path) -> None:
 def test_a_file_that_was_cut_off_is_refused(stopped: Path, read: Callable[[Path], object], length: int) -> None:
     """LMDB maps the file: reading beyond its end would kill the process without a word."""
     os.truncate(stopped / "store" / "data.mdb", length)
-    with pytest.raises(StoreError, match=r"is damaged.*raftreg rejoin"):
+    with pytest.raises(StoreError, match=r"is corrupt.*raftreg rejoin"):
         read(stopped)
 
 

@@ -274,7 +274,10 @@ async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Pat
             with pytest.raises((RuntimeError, ConfigError), match=advice):
                 await zone.command("b", *arguments)
         token = await zone.invite("c")
-        for options, advice in [((token[:-9],), "no token of `zonegw peer add`"), ((token, "--witness"), "a gateway")]:
+        for options, advice in [
+            ((token[:-9],), "not a token from `zonegw peer add`"),
+            ((token, "--witness"), "a gateway"),
+        ]:
             with pytest.raises(ConfigError, match=advice):
                 await zone.command("c", "join", *options)
         zone.file("c").write_text(zone.file("c").read_text().replace('"fra-1"', '"fra-3"'))

@@ -494,7 +494,7 @@ class PeerLinks:
         return self._raft.members.committed.has_removed(name, link.certified_incarnation())
 
     def _close_older(self, name: str) -> None:
-        """Close the older connection of a voter, and drop what it still holds, before the new one is served."""
+        """Close a voter's previous inbound connection and drop its unhandled messages, before the new one is served."""
         older = self._peers[name].inbound
         self._peers[name].inbound = None
         self._update(name)

@@ -74,7 +74,10 @@ class Archiver:
             await asyncio.sleep(min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S)
 
     async def run_pass(self, until_us: int) -> None:
-        """Expire old files, and archive deletions that were confirmed by `until_us`. Raises RegistryError, OSError."""
+        """Expire old archive files, and archive the images whose deletion was confirmed by `until_us`.
+
+        Raises RegistryError, OSError.
+        """
         await self._expire()
         after: int | None = 0
         while after is not None:

@@ -75,7 +75,7 @@ class Pace:
         self._without_pulse = voters
 
     def follow_path(self, stall_s: float) -> None:
-        """Extend an observer's timeouts by the time for which the path to its leader may be silent."""
+        """Extend an observer's timeouts by the time for which the network path to its leader may be silent."""
         self.path_stall_s = stall_s
 
     def reported_s(self, voter: str) -> float:
@@ -132,7 +132,7 @@ class Pace:
 
     @property
     def candidacy_s(self) -> float:
-        """How long one voter may try to succeed a leader whose process has ended, before the next one does."""
+        """The delay between the candidacies of successive voters after the leader's process has ended."""
         return self._timing.heartbeat_s + self._commits_s
 
     @property

@@ -53,7 +53,7 @@ class ReadIndex:
 
     @property
     def need_round(self) -> bool:
-        """Whether the next tick of a leader would send a round for waiting reads."""
+        """Whether this leader's next tick would send append_entries to confirm waiting reads."""
         return self._status.core.is_leader and self._rounds.may_open
 
     def echoed(self, peer: str) -> int:

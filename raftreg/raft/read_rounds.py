@@ -56,7 +56,7 @@ class ReadRounds:
 
     @property
     def may_open(self) -> bool:
-        """Whether reads wait, and another round may be sent for them."""
+        """Whether reads wait, and another round of append_entries may be sent to confirm them."""
         return bool(self._waiting) and len({read.round for read in self._sent}) < ROUNDS_IN_FLIGHT_MAX
 
     def open(self, number: int, index: int) -> bool:

@@ -283,7 +283,7 @@ class SpoolKeeper:
         self.fail(self.damage)
 
     def drop(self) -> None:
-        """End a running copy and delete the file."""
+        """Delete the snapshot file, and stop the process that may still be writing it."""
         spool = self._spool
         self._spool = None
         if spool is None:

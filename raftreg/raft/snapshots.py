@@ -349,7 +349,7 @@ class Snapshots:
         self.spool.after_commit()
 
     def close(self) -> None:
-        """End a copy that is under way and remove the spool."""
+        """Stop sending and copying snapshots, and delete the snapshot file."""
         self.stop_serving()
         self.spool.close()
 

@@ -81,7 +81,7 @@ class StorageReports:
         return next(iter(full.values()))
 
     def free_bytes_of_others(self) -> int:
-        """Return the disk space that each voter of a quorum without this peer has at least; 0 without such a quorum."""
+        """Return how many more bytes a quorum of the other voters could each store, or 0 if too few have reported."""
         status = self._status
         voters = (voter for voter in status.others if self._is_current(voter) and voter not in status.recovering_peers)
         free_bytes = sorted(self._reports[voter].free_bytes for voter in voters)

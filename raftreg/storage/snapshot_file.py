@@ -86,7 +86,7 @@ def copy_to_spool(
     go_on: Callable[[], bool] = lambda: True,
     checked_rows: CheckedRows = unchecked_rows,
 ) -> None:
-    """Write the state of one commit, which has applied `index`, to `path`, with one chunk in memory at a time.
+    """Write a snapshot of the state at log index `index` to the file `path`, with one chunk in memory at a time.
 
     Raises TimeoutError after `reader_max_s`, InterruptedError when `go_on()` is false.
     """
@@ -109,7 +109,7 @@ def write_snapshot(
     after_chunk: Callable[[int], None],
     checked_rows: CheckedRows = unchecked_rows,
 ) -> None:
-    """Write the state, which has applied `index`, with one chunk in memory at a time.
+    """Write a snapshot of the state at log index `index`, with one chunk in memory at a time.
 
     `after_chunk(rows)` is called after each chunk with the number of rows written so far; it may raise to stop.
     """

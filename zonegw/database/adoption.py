@@ -61,7 +61,11 @@ def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:
             with skipped(f"a row of {_TABLES[place]}"):
                 _adopt_row(txn, catalogue, zone, place, key, unpack(packed))
         left -= len(rows)
-        place, after = (place + 1, b"") if left else (place, rows[-1][0] + b"\x00")
+        if left:  # this table is done
+            place += 1
+            after = b""
+        else:
+            after = rows[-1][0] + b"\x00"
     txn.put("meta", _POSITION, bytes((place,)) + after)
 
 

@@ -376,7 +376,8 @@ class Catalogue:
         key = key_of(uuid)
         _, row, before = self._rows(txn, key)
         self._settle(txn, key, row, position)
-        overlay.acknowledge(row, position, revision, version, image and prefetched.merged(txn, image, self._zone))
+        merged = prefetched.merged(txn, image, self._zone) if image else image
+        overlay.acknowledge(row, position, revision, version, merged)
         if row["base"] is not None and not self.shows(row["base"]):
             # The feed brings no change of this image that would remove the row, so `drop_outside` does.
             txn.put("outside", key, b"")
@@ -434,7 +435,9 @@ class Catalogue:
 
     def hide(self, txn: Txn, key: bytes) -> None:
         """Drop the rows of an image that can't be processed, and schedule a repair of the indexes."""
-        if txn.delete("catalogue", key) | txn.delete("overlay", key):
+        had_image = txn.delete("catalogue", key)
+        had_overlay = txn.delete("overlay", key)
+        if had_image or had_overlay:
             repair.note_dropped(txn, key)
 
     def intact_copy(self, txn: Txn, key: bytes) -> Image | None:
@@ -522,12 +525,15 @@ class Catalogue:
         if image is None:
             txn.delete("catalogue", key)
         else:
-            txn.put_row("catalogue", key, [(txn.row("catalogue", key) or [self._pass(txn)])[0], image])
+            stored = txn.row("catalogue", key)
+            pass_number = stored[0] if stored else self._pass(txn)
+            txn.put_row("catalogue", key, [pass_number, image])
         self._index(txn, before, self.get(txn, uuid))
 
     def merge_prefetched(self, txn: Txn, uuid: str) -> None:
         """Update the image's stored locations after this zone has added or removed its prefetched copy."""
-        known, row, before = self._rows(txn, key := key_of(uuid))
+        key = key_of(uuid)
+        known, row, before = self._rows(txn, key)
         if row["base"] is not None:
             self._save(txn, key, row | {"base": prefetched.merged(txn, row["base"], self._zone)}, before)
         if known is not None:
@@ -585,7 +591,12 @@ class Catalogue:
         Its version then can't be compared with the registry's versions.
         """
         row = txn.row("catalogue", key)
-        return row is not None and row[0] != self._pass(txn) == txn.row("meta", _EPOCH_PASS)
+        if row is None:
+            return False
+        stored_pass = row[0]
+        current_pass = self._pass(txn)
+        is_from_earlier_pass: bool = stored_pass != current_pass
+        return is_from_earlier_pass and current_pass == txn.row("meta", _EPOCH_PASS)
 
     def begin_bootstrap(self, txn: Txn) -> None:
         """Start a new bootstrap pass. `unseen` later finds the images that this pass did not store again."""

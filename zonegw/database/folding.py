@@ -36,7 +36,10 @@ def fold(patches: list[Patch]) -> list[int]:
     Returns the queue positions of the writes that thereby lost their own patch.
     """
     folded: list[int] = []
-    while len(patches) > PATCHES_MAX and (found := _last_foldable(patches)) is not None:
+    while len(patches) > PATCHES_MAX:
+        found = _last_foldable(patches)
+        if found is None:
+            break
         at, older, newer = found
         folded += [patch["position"] for patch in (older, newer) if not is_folded(patch)]
         patches[at : at + 2] = [_folded(older, newer)]

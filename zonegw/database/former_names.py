@@ -119,7 +119,9 @@ def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone
     lost = _offered_as(before, zone)
     gained = _offered_as(after, zone)
     # No successor is expected under a name that a new build had before its rollout, or an old build after it.
-    was_superseded = before and lost != gained and txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
+    was_superseded = False
+    if before and lost != gained:
+        was_superseded = txn.delete("meta", _SUPERSEDED + before["uuid"].encode())
     was_provisional = lost and gained and lost[1].startswith(gained[1])
     if before is not None and may_stand_in(before):
         if after is not None and not (may_stand_in(after) and after["owner"] == before["owner"]):

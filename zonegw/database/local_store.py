@@ -170,7 +170,8 @@ class LocalStore(Store):
         self._waiters: list[asyncio.Future[None]] = []
         self._dirty = False
         self._commit_due = False
-        self._pauses = self._postponed = 0
+        self._pauses = 0
+        self._postponed = 0
         self._closed = False
         with closed_on_failure(self.abandon):
             self._check_format()

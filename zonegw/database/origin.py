@@ -18,4 +18,6 @@ def holds_public(config: Config, txn: Txn) -> bool:
     """Return the effective `images.hold_public`. Don't cache it: "if-new" becomes true shortly after the first
     start.
     """
-    return txn.get("meta", _ROW) is not None if config.hold_public == "if-new" else config.hold_public
+    if config.hold_public == "if-new":
+        return txn.get("meta", _ROW) is not None
+    return config.hold_public

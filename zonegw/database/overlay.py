@@ -200,11 +200,13 @@ def acknowledge(row: OverlayRow, position: int, revision: int, version: int | No
     if patch is None:
         return
     if patch["kind"] == "delete":
-        row["deleted"], row["base"] = True, None
+        row["deleted"] = True
+        row["base"] = None
     elif image is not None:
         row["base"] = newest(row["base"], image)
     elif not folding.is_folded(patch):
-        patch["state"], patch["revision"] = "acked", revision
+        patch["state"] = "acked"
+        patch["revision"] = revision
         return
     remove(row, position)
 
@@ -302,7 +304,9 @@ def restore(row: OverlayRow, patch: Patch) -> None:
 
 def mark_deleted(row: OverlayRow, revision: int) -> None:
     """Record in the row that the registry deleted the image at `revision`. A delete wins over every update."""
-    row["deleted"], row["base"], row["acked"] = True, None, revision
+    row["deleted"] = True
+    row["base"] = None
+    row["acked"] = revision
 
 
 def written(update: UpdateImage) -> list[str]:

@@ -48,8 +48,12 @@ def location(txn: Txn, uuid: str) -> Location | None:
 
     A copy doesn't count if its data were purged, or now belong to an undeleted image.
     """
-    at = row["location"] if (row := get(txn, uuid)) else None
-    return at if at and (txn.row("owners", at["key"].encode()) or {}).get("uuid") == uuid else None
+    row = get(txn, uuid)
+    copy = row["location"] if row else None
+    if not copy:
+        return None
+    owner = txn.row("owners", copy["key"].encode()) or {}
+    return copy if owner.get("uuid") == uuid else None
 
 
 def in_zone(image: Image, zone: str | None) -> Location | None:

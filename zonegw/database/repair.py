@@ -44,7 +44,11 @@ def note_left(txn: Txn, image: Image, key: bytes) -> None:
 
     The repair pass would no longer find the image among that owner's index entries.
     """
-    if txn.get("meta", _WAITING + key) is not None or key in (txn.row("meta", _PASS) or (b"", ()))[1]:
+    awaits_repair = txn.get("meta", _WAITING + key) is not None
+    if not awaits_repair:
+        running_pass = txn.row("meta", _PASS) or (b"", ())
+        awaits_repair = key in running_pass[1]
+    if awaits_repair:
         usage.doubt(txn, image["owner"])
 
 

@@ -74,9 +74,11 @@ def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
         txn.delete("meta", _own_key(image))
     elif recovery_points.names_server(image):
         key = _key(image)
-    if key is None or (newest := txn.row("meta", key)) is None:
+    newest = None if key is None else txn.row("meta", key)
+    if key is None or newest is None:
         return False
-    if newest != image["uuid"] and (other := catalogue.get(txn, newest)) is not None:
+    other = None if newest == image["uuid"] else catalogue.get(txn, newest)
+    if other is not None:
         return _order(other) >= _order(image) and not recovery_points.are_siblings(_position(image), _position(other))
     txn.delete("meta", key)
     return False

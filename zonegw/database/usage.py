@@ -61,8 +61,11 @@ def _follow(txn: Txn, image: Image | None, *, sign: int) -> None:
     if image is None or image["owner"] is None:
         return
     key = _DOUBTED + listing.hashed(image["owner"])
-    if (row := txn.row("meta", key)) is not None and image["uuid"] <= row[0]:
-        txn.put_row("meta", key, [row[0], row[1] + sign, str(int(row[2]) + sign * _share(image)[2])])
+    row = txn.row("meta", key)
+    if row is not None and image["uuid"] <= row[0]:
+        images = row[1] + sign
+        size_bytes = int(row[2]) + sign * _share(image)[2]
+        txn.put_row("meta", key, [row[0], images, str(size_bytes)])
 
 
 def packed_share(image: Image) -> bytes:

@@ -318,7 +318,8 @@ class WriteQueue:
         The registry accepted no later write either, so these are sent again under new sequences.
         """
         self._unsend(txn, write.position)
-        session.highest_sequence, session.highest_hash = session.acked_sequence, session.acked_hash
+        session.highest_sequence = session.acked_sequence
+        session.highest_hash = session.acked_hash
         self.save_session(txn, session)
         self._move_to_parked(txn, write, reason, None, session.uuid)
 

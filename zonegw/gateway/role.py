@@ -156,4 +156,6 @@ class Role:
         The heartbeats don't run as a `Store.writer`, because a slow disk must not look like a lost link.
         """
         tasks = {name: run for subsystem in self.subsystems for name, run in subsystem.tasks().items()}
-        return tasks | ({"uplink": partial(self.uplink.probe, status)} if self.store.is_writable else {})
+        if self.store.is_writable:
+            tasks["uplink"] = partial(self.uplink.probe, status)
+        return tasks

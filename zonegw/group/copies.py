@@ -139,15 +139,19 @@ class ReplicatedStores(OwnStores):
                 break
         else:
             stored = digests.stored(key, store)
-            if (have := [await branch.problem(stored) for branch in branches].count(None)) >= self.copies_needed:
-                self.shortfalls += have < self.copies
+            outcomes = [await branch.problem(stored) for branch in branches]
+            have = outcomes.count(None)
+            if have >= self.copies_needed:
+                if have < self.copies:
+                    self.shortfalls += 1
                 return stored
         problems = [await branch.problem(digests.stored(key, store)) for branch in branches if branch.has_ended]
         raise next(filter(None, problems))
 
     def _enough_linked(self) -> list[str]:
         """Return the other connected gateways. Raise GatewaysAway if they are too few for `copies_needed` copies."""
-        if 1 + len(linked := self._peers.linked()) < self.copies_needed:
+        linked = self._peers.linked()
+        if 1 + len(linked) < self.copies_needed:
             raise _too_few(self.copies_needed, f"only {1 + len(linked)} gateways are connected")
         return linked
 
@@ -172,9 +176,11 @@ class ReplicatedStores(OwnStores):
             for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):
                 if have < self.copies and problems.get(name, True):
                     problems[name] = await self._send_file(name, stored)
-                    have += problems[name] is None
+                    if problems[name] is None:
+                        have += 1
             if have >= self.copies_needed:
-                self.shortfalls += have < self.copies
+                if have < self.copies:
+                    self.shortfalls += 1
                 return
             found = [problem for problem in problems.values() if problem is not None]
             if found and all(isinstance(problem, StorageFull) for problem in found):
@@ -196,7 +202,8 @@ class ReplicatedStores(OwnStores):
     async def _send_file(self, name: str, stored: Stored) -> GatewayError | None:
         try:
             async with aclosing(self.replicated[stored.store].file(stored.key).read(0, None, PIECE_BYTES)) as pieces:
-                return _mismatch(name, await self.send(name, stored.store, stored.key, pieces, stored.size), stored)
+                sha512 = await self.send(name, stored.store, stored.key, pieces, stored.size)
+                return _mismatch(name, sha512, stored)
         except GatewayError as error:
             return error
 
@@ -265,7 +272,9 @@ class ReplicatedStores(OwnStores):
         Raises DataUnavailable if a gateway that may have a copy can't be queried.
         """
         found = await super()._whole_sizes(store, keys)
-        for gateway in self._peers.others() if store.name in self.replicated else ():
+        if store.name not in self.replicated:
+            return found
+        for gateway in self._peers.others():
             if gateway not in self._peers.linked():
                 raise _may_be_elsewhere()
             there = await self.sizes_at(gateway, store.name, list(map(name_of, keys)))
@@ -455,5 +464,11 @@ def _let_end(asked: list[asyncio.Task[Data | None]]) -> None:
     connections.
     """
     for task in asked:
-        task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        task.add_done_callback(_ignore_error)
         task.get_loop().call_later(_LATE_ANSWER_MAX_S, task.cancel)
+
+
+def _ignore_error(task: asyncio.Task[Data | None]) -> None:
+    """Retrieve a finished task's exception, so that asyncio doesn't log it as unhandled."""
+    if not task.cancelled():
+        task.exception()

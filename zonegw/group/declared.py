@@ -39,7 +39,8 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
     Returns True when the gateway can start, or False if `stop` was set while it waited for the other peers. Raises
     ConfigError.
     """
-    if (rules := config.group) is None or rules.authority is None:
+    rules = config.group
+    if rules is None or rules.authority is None:
         return True
     target = replica_directory(config.data_dir)
     with closing(open_store(config)) as store:
@@ -47,7 +48,8 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
             offline.found_alone(config, rules, store, _own(rules))
         elif not has_store(target):
             authority = declared_authority(rules.authority, config.tls)
-            if (decision := await _decided(config, rules, authority, offline.is_single(store), stop)) is None:
+            decision = await _decided(config, rules, authority, offline.is_single(store), stop)
+            if decision is None:
                 return False
             _make(config, rules, store, authority, decision)
         forget_disk_id(target)

@@ -149,12 +149,14 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
 def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:
     """Issue a new peer's certificate, and return its PEM files by name. A witness doesn't get the authority's key."""
     made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
-    return {
+    files = {
         "ca.pem": certificates.certificate_pem(authority.certificate),
         "cert.pem": made.pem,
         "key.pem": certificates.key_pem(made.key),
-        **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
     }
+    if not is_witness:
+        files[AUTHORITY_KEY] = certificates.key_pem(authority.key)
+    return files
 
 
 def replica_directory(data_dir: Path) -> Path:

@@ -82,7 +82,9 @@ class Fitness:
         storage = self._replica.raft.storage_reports
         if storage.own is None:  # a gateway with a full disk would transfer leadership back
             candidates = [name for name in candidates if name not in storage.of_others()]
-        if not (role.leads and candidates) or (role.uplink.up and not await self._faults()):
+        if not (role.leads and candidates):
+            return
+        if role.uplink.up and not await self._faults():
             return
         for _ in range(_ROUNDS):
             faults, answers = await asyncio.gather(self._faults(), asyncio.gather(*map(self._faults_at, candidates)))
@@ -126,7 +128,8 @@ class Fitness:
             **{f"the data store {one.name}": _takes_files(one) for one in self._stores.files()},
             **{f"the data store {one.name}": self._unless_busy(one.reachable) for one in self._stores.remote()},
         }
-        return {name for name, works in zip(probes, await asyncio.gather(*probes.values()), strict=True) if not works}
+        results = await asyncio.gather(*probes.values())
+        return {name for name, works in zip(probes, results, strict=True) if not works}
 
     async def _unless_busy(self, probe: Callable[[], Awaitable[bool]]) -> bool:
         """Run the probe, but count a failure as success if this gateway leads and its event loop stalled meanwhile.

@@ -87,8 +87,13 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
         except (Unavailable, OutcomeUnknown) as error:
             may_be_taken |= step.changes_image and not error.definite
             if now() >= end:
-                away = Unavailable("the leading gateway of this zone has changed; try again", cause=error.cause)
-                raise (leadership_lost() if may_be_taken else error if error.definite else away) from None
+                if may_be_taken:
+                    raise leadership_lost() from None
+                if error.definite:
+                    raise error from None
+                raise Unavailable(
+                    "the leading gateway of this zone has changed; try again", cause=error.cause
+                ) from None
         await asyncio.sleep(_RETRY_S)
     if verdict.refusal is None:
         result: Result = verdict.result

@@ -139,7 +139,8 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
 def found_alone(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
     """Move a single gateway's database into the Raft store of a new one-peer group. `group.directory` must exist."""
     mark(store, GROUP_ROW, _FOUNDING_ROW)
-    if not has_store(target := replica_directory(config.data_dir)):
+    target = replica_directory(config.data_dir)
+    if not has_store(target):
         with store.transaction() as txn:
             is_copy = not store_identity.unchanged(txn, store.directory)
             store_identity.forget(txn, is_copy=is_copy)

@@ -75,10 +75,13 @@ class PeerCaches:
         self._places: dict[str, FairQueue] = defaultdict(lambda: FairQueue(FETCHES_MAX, "fetches"))
 
     async def find(self, key: str) -> Stream | None:
-        for gateway in self._peers.linked() if is_plain_key(key) else ():
+        if not is_plain_key(key):
+            return None
+        for gateway in self._peers.linked():
             with suppress(PeerAway):
-                path, max_s = f"{CACHED_PATH}/{key}/size", self._limits.fetch_idle_max_s
-                if (answer := await self._peers.ask(gateway, "GET", path, max_s=max_s)).status == 200:
+                path = f"{CACHED_PATH}/{key}/size"
+                answer = await self._peers.ask(gateway, "GET", path, max_s=self._limits.fetch_idle_max_s)
+                if answer.status == 200:
                     return _AtPeer(self._peers, gateway, key, int(answer.body))
         return None
 
@@ -89,7 +92,8 @@ class PeerCaches:
             gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked(), *peers.returning()])
             if gateway == peers.name:
                 return
-            failures += gateway in peers.linked()
+            if gateway in peers.linked():
+                failures += 1
             try:
                 async with self._places[gateway].place(PROJECT.get()):
                     wanted = progress.wanted
@@ -171,7 +175,8 @@ def _decoded(body: bytes) -> _Wish:
     """Decode and validate a fetch request, whose UUID and keys will become file names. Raises BadRequest."""
     with suppress(msgspec.DecodeError, ValueError):
         wish = msgspec.json.decode(body, type=_Wish)
-        uuid, copies = wish.expected.uuid, wish.expected.copies
+        uuid = wish.expected.uuid
+        copies = wish.expected.copies
         if str(UUID(uuid)) == uuid and copies and all(is_plain_key(copy.key) for copy in copies):
             return wish
     raise BadRequest("the body must name an image by its UUID, and its copies by plain keys")

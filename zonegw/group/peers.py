@@ -83,7 +83,8 @@ class _Watch:
         self.max_s = max_s
         self._timeout = timeout
         self._replica = replica
-        self.is_connected = self._is_over = False
+        self.is_connected = False
+        self._is_over = False
         self._timer: asyncio.TimerHandle | None = None
         self.allow(max_s)
 
@@ -267,19 +268,18 @@ class Peers:
         `settings`.
         """
         urls = self._replica.addresses.api()
-        return [
-            *(
-                f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
-                "peer move` corrects it"
-                for name, cause in self._unreachable.items()
-            ),
-            *(
-                f"{what} of {name} and {self.name} differ: all gateways need the same"
-                for name, theirs in self._settings.items()
-                for what in settings
-                if theirs.get(what) != settings[what]
-            ),
+        unreachable = [
+            f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
+            "peer move` corrects it"
+            for name, cause in self._unreachable.items()
         ]
+        differences = [
+            f"{what} of {name} and {self.name} differ: all gateways need the same"
+            for name, theirs in self._settings.items()
+            for what in settings
+            if theirs.get(what) != settings[what]
+        ]
+        return unreachable + differences
 
     def leader_unreachable(self) -> PeerAway | None:
         """Return the error for writes if the leader is connected by Raft but its API is unreachable, else None."""

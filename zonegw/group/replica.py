@@ -256,8 +256,9 @@ class Replica(Host):
         elif self._alone_since is None:
             self._alone_since = now()
         if self.lacks_majority:
-            for waiter in (waiter for waiter in self._impatient if not waiter.done()):
-                waiter.set_exception(self.no_quorum())
+            for waiter in self._impatient:
+                if not waiter.done():
+                    waiter.set_exception(self.no_quorum())
 
     async def caught_up(self, *, waits_for_majority: bool = True) -> None:
         """Return when this peer has applied every write that was acknowledged before the call. Raises NoQuorum.
@@ -292,10 +293,12 @@ class Replica(Host):
                 if self.leadership.lost_for_long():  # they would wait as long again
                     waiters = waiters + self._readers_waiting
                     self._readers_waiting = []
-                for waiter in (waiter for waiter in waiters if not waiter.done()):
-                    waiter.set_exception(self.no_quorum())
-            for waiter in (waiter for waiter in waiters if not waiter.done()):
-                waiter.set_result(None)
+                for waiter in waiters:
+                    if not waiter.done():
+                        waiter.set_exception(self.no_quorum())
+            for waiter in waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
 
     async def _barrier(self) -> None:
         until = now() + _SLOW_LEADER_MAX_S
@@ -340,8 +343,10 @@ class Replica(Host):
     def _every_period(self) -> None:
         super()._every_period()
         self._watch_majority()
-        if self.record.is_witness and self.raft.is_leader and (successor := self.successor()) is not None:
-            self.leadership.leave_soon(successor)
+        if self.record.is_witness and self.raft.is_leader:
+            successor = self.successor()
+            if successor is not None:
+                self.leadership.leave_soon(successor)
         learners = () if self.record.is_witness or not self.raft.is_leader else self.raft.members.effect.learners
         ready = [name for name in sorted(learners) if self.raft.status.is_linked(name) and self.works(name)]
         if (ready or self._newcomers) and (self._promoting is None or self._promoting.done()):

@@ -85,7 +85,8 @@ class Roles:
         self._clock = clock
         self._new_uuid = new_uuid
         self._keeps_uploads = keeps_uploads
-        self._is_running = self._is_handing_over = False
+        self._is_running = False
+        self._is_handing_over = False
         # Both are keyed by `is_long`: the number of running writes, and the kinds of new writes that must wait.
         self._busy: Counter[bool] = Counter()
         self._held: set[bool] = set()

@@ -112,7 +112,8 @@ class Surface:
 
     def routes(self, role: Role) -> Routes:
         if role is not self._role:
-            self._role, self._routes = role, self._routes_of(role)
+            self._routes = self._routes_of(role)
+            self._role = role
         return self._routes
 
     def kind_of(self, route: web.RouteDef) -> Kind:
@@ -287,7 +288,8 @@ class Router:
             began = now()
             holds = roles.holds
             await roles.changed(_RETRY_S)
-            left_s -= 0 if holds else now() - began
+            if not holds:
+                left_s -= now() - began
         return await here()
 
     async def ask(
@@ -323,7 +325,8 @@ class Router:
         body: bytes | AsyncIterator[bytes] | None = None
         if has_data:
             body = received(request, self._limits)
-            headers += [("Content-Length", str(request.content_length))] if request.content_length else []
+            if request.content_length:
+                headers += [("Content-Length", str(request.content_length))]
         elif request.body_exists:
             body = await request.read()
         answer = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)

@@ -177,15 +177,20 @@ def apply(view: View, index: int, payload: bytes | None) -> Changes | None:
 
 def _take(view: View, head: Head, entry: _Entry) -> Changes | None:
     _check_format(entry.format)
-    if entry.base != head.commit or (entry.part and (entry.commit, entry.part) != (head.partial, head.parts)):
+    if entry.base != head.commit:
+        return None
+    is_next_part = (entry.commit, entry.part) == (head.partial, head.parts)
+    if entry.part and not is_next_part:
         return None
     if not entry.part:
         _remove_parts(view, head)  # their leader was replaced before it had sent the last one
     if entry.counts is None:
         view.put(_part_key(entry.part), entry.changes)
-        head.partial, head.parts = entry.commit, entry.part + 1
+        head.partial = entry.commit
+        head.parts = entry.part + 1
         return []
-    head.commit, head.counts = entry.commit, entry.counts
+    head.commit = entry.commit
+    head.counts = entry.counts
     return _changes(b"".join([*_remove_parts(view, head), entry.changes]))
 
 

@@ -101,7 +101,10 @@ class LeaderReports:
             return
         with suppress(PeerAway):
             answer = await self._peers.ask(leader, "GET", STATUS_PATH, max_s=_VALID_S)
-            if answer.status == 200 and (document := orjson.loads(answer.body))["group"]["leads"]:
+            if answer.status != 200:
+                return
+            document = orjson.loads(answer.body)
+            if document["group"]["leads"]:
                 self.note(document, asked_at)
 
 
@@ -196,13 +199,11 @@ class GroupStatus:
         events = self._config.notifications
         # Only if they are used: an earlier release has neither.
         if steps.unpack or steps.convert_to or steps.inject:
-            found["the steps of [import]"] = repr(
-                (steps.unpack, steps.convert_to, sorted(steps.inject.items()))
-            ).encode()
+            import_settings = steps.unpack, steps.convert_to, sorted(steps.inject.items())
+            found["the steps of [import]"] = repr(import_settings).encode()
         if events is not None:
-            found["the [notifications]"] = repr(
-                (events.exchange, sorted(events.topics), sorted(events.disabled))
-            ).encode()
+            event_settings = events.exchange, sorted(events.topics), sorted(events.disabled)
+            found["the [notifications]"] = repr(event_settings).encode()
         if (key_manager := self._config.key_manager) is not None:
             found["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
         return {what: sha256(content).hexdigest() for what, content in found.items()}
@@ -216,7 +217,8 @@ class GroupStatus:
         errors = document["errors"] | {"group": "; ".join(problems)}
         document |= {"state": self.state, "staleness_s": self.staleness_s(), "group": group, "copies_missing": None}
         if role.leads:
-            document["copies_missing"], errors["copies"] = self._repair.missing, self._repair.problem
+            document["copies_missing"] = self._repair.missing
+            errors["copies"] = self._repair.problem
         else:
             errors |= {name: report and report["errors"].get(name) for name in ("copies", *role.status.zone_problems())}
         if not role.leads and report is not None:

@@ -136,7 +136,8 @@ class _Pending(Rows):
         # Refused now, as LMDB does. In the log, such a key would stop every gateway.
         if not 0 < len(key) <= state.KEY_BYTES_MAX:
             raise lmdb.BadValsizeError(f"a key of {len(key)} bytes")
-        self._counts[_PLACES[table]] += self.get(table, key) is None
+        if self.get(table, key) is None:
+            self._counts[_PLACES[table]] += 1
         self._written(table)[key] = bytes(value)
 
     def delete(self, table: str, key: bytes) -> bool:
@@ -304,7 +305,8 @@ class ReplicatedStore(Store):
             return
         commit = self._open
         self._open = None
-        commit.began, name = now(), random.randbytes(8)
+        commit.began = now()
+        name = random.randbytes(8)
         self._under_way.appendleft(commit)
         *parts, last = state.entries(self._base, name, commit.tables, self._counts)
         self._base = name
@@ -314,9 +316,10 @@ class ReplicatedStore(Store):
 
     def _applied(self, commit: _Commit, *, is_skipped: bool) -> None:
         if not self._leads:
-            return None
+            return
         if is_skipped or self._under_way[-1] is not commit:
-            return self.end()
+            self.end()
+            return
         self._under_way.pop()
         self.acknowledged = commit.last
         self._used = None
@@ -326,7 +329,7 @@ class ReplicatedStore(Store):
         self._note_commit(now() - commit.began)
         if self._open is not None:
             self._log.wake()
-        return call_back(commit.callbacks)
+        call_back(commit.callbacks)
 
     def end(self) -> None:
         """Stop accepting writes, and fail the uncommitted ones with OutcomeUnknown: the next leader may still commit
@@ -336,8 +339,10 @@ class ReplicatedStore(Store):
         self._open = None
         self._leads = False
         self._under_way.clear()
-        for waiter in (waiter for commit in commits for waiter in commit.waiters if not waiter.done()):
-            waiter.set_exception(leadership_lost())
+        for commit in commits:
+            for waiter in commit.waiters:
+                if not waiter.done():
+                    waiter.set_exception(leadership_lost())
 
 
 def leadership_lost() -> OutcomeUnknown:

@@ -202,7 +202,8 @@ class BulkCopy:
                     for table, records in zip(_TABLES, run, strict=True):
                         spool = Spool(self._directory / progress.spool, table)
                         await asyncio.to_thread(spool.write, progress.runs, records)
-                    progress.after, progress.runs = batch.next, progress.runs + 1
+                    progress.after = batch.next
+                    progress.runs += 1
                     progress.spooled_bytes += size
                     await self._save(progress)
                     run = ([], [], [])
@@ -232,7 +233,7 @@ class BulkCopy:
     async def _write(self, progress: _Progress, table: str) -> None:
         spool = Spool(self._directory / progress.spool, table)
         merged = spool.merged(progress.runs)
-        written = progress.last and progress.last + b"\xff"
+        written = progress.last + b"\xff" if progress.last else b""
         while (records := await asyncio.to_thread(next, merged, None)) is not None:
             for first in range(bisect_right(records, written), len(records), STEP_ROWS):
                 step = records[first : first + STEP_ROWS]
@@ -296,7 +297,8 @@ class BulkCopy:
         await self._save(progress)
         await self.remove_files()
         is_untouched = progress.feed_pass == self._catalogue.present_pass(self._store.read())
-        for table in ("listing", "numbers") if progress.written_bytes else ():
+        indexes = ("listing", "numbers") if progress.written_bytes else ()
+        for table in indexes:
             after = b""
             while rows := list(islice(self._store.read().scan(table, after), STEP_ROWS)):
                 with self._store.transaction() as txn:

@@ -150,9 +150,11 @@ class BulkReads:
         endpoints = self._client.endpoints
         self._client.nearest()  # measures the peers that have failed
         failure: Exception | None = None
-        for endpoint in sorted(
-            endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, self._distance_s(one))
-        ):
+
+        def rank(peer: Endpoint) -> tuple[bool, bool, float]:
+            return peer.failures > 0, peer is endpoints.preferred, self._distance_s(peer)
+
+        for endpoint in sorted(endpoints.readers(), key=rank):
             self._source = endpoint
             try:
                 return await self._client.once(attempt, endpoint, _BATCH_IDLE_MAX_S + 4 * endpoints.slack_s)

@@ -51,7 +51,8 @@ class CatchUp:
                     if batch.start[0] != position[0] or batch.start < position:
                         return None
                     await self._take(batch, after)
-                    start, after = start or batch.start, batch.next or 0
+                    start = start or batch.start
+                    after = batch.next or 0
         except NoBulkReads:
             return None
         await self._ask_for_overlaid()
@@ -79,7 +80,9 @@ class CatchUp:
         store = self._store
         after = b""
         while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):
-            if images := [image for key, _ in rows if (image := self._catalogue.intact_copy(store.read(), key))]:
+            stored = [self._catalogue.intact_copy(store.read(), key) for key, _ in rows]
+            images = [image for image in stored if image]
+            if images:
                 statuses = await self._uplink.deletion_status(
                     [{"number": image["number"], "uuid": image["uuid"]} for image in images]
                 )

@@ -113,7 +113,8 @@ class Drainer:
         self._wake = asyncio.Event()
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0
-        self._round_to, self._round_at = 0, -math.inf  # the last position of this round, and when that was due
+        self._round_to = 0  # the last queue position of the current round
+        self._round_at = -math.inf  # when that round was due
         self._unreadable = 0, 0  # a write's position, and how many of its responses could not be parsed
         self.caught_up = False
         self.last_error: str | None = None
@@ -217,7 +218,10 @@ class Drainer:
 
         There is no delay while writes of the current round are pending, or a client waits for the registry.
         """
-        if not self._link.up or (oldest := self._queue.oldest_position(self._store.read()) or 0) <= self._round_to:
+        if not self._link.up:
+            return
+        oldest = self._queue.oldest_position(self._store.read()) or 0
+        if oldest <= self._round_to:
             return
         clock = asyncio.get_running_loop().time
         due = max(self._round_at + ROUND_S, clock() - ROUNDS_SAVED_MAX * ROUND_S)
@@ -229,7 +233,8 @@ class Drainer:
                         await self._wake.wait()
         newest = self._queue.highest_position(self._store.read())
         further = max(0, newest - oldest)
-        self._round_to, self._round_at = newest, min(due + further * ROUND_S, clock())
+        self._round_to = newest
+        self._round_at = min(due + further * ROUND_S, clock())
 
     async def _check_caught_up(self) -> None:
         if not self.caught_up and self._has_caught_up():
@@ -295,7 +300,10 @@ class Drainer:
 
     async def _send(self, session: Session) -> None:
         """Send as many batches as may be in flight."""
-        while self._in_flight.has_room(self._sessions.window) and (batch := await self._next_batch(session)).writes:
+        while self._in_flight.has_room(self._sessions.window):
+            batch = await self._next_batch(session)
+            if not batch.writes:
+                break
             self._in_flight.add(self._link.session_operations, session.uuid, batch)
             await asyncio.sleep(0)
 
@@ -373,8 +381,9 @@ class Drainer:
         reason: Refusal = {"code": "answer_unreadable", "message": f"the write {outcome}: {problem}"}
         if isinstance(problem, RegistryRefused) and not applied:
             reason = {"code": problem.code, "message": problem.message}
+        park = parking.refuse if applied else parking.retract
         with self._store.transaction() as txn:
-            _, *followers = (parking.refuse if applied else parking.retract)(txn, session, write, reason)
+            _, *followers = park(txn, session, write, reason)
         _log_parked(write, reason)
         self._metrics.drained.labels("refused").inc()
         if applied:
@@ -457,13 +466,14 @@ class Drainer:
         self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
         with own.answers(txn, session.epoch) if own else nullcontext() as take:
             for write, ok in applied:
-                deleted = (
-                    self._catalogue.acknowledged(txn, write.uuid) if write.command["op"] == "delete_image" else None
-                )
+                deleted = None
+                if write.command["op"] == "delete_image":
+                    deleted = self._catalogue.acknowledged(txn, write.uuid)
                 image = ok.get("image")
                 if image is not None and not registry_images.is_valid(image):
                     image = None  # the feed brings it too, and what is wrong with it is reported there
-                if not (take and take(write, ok, image)):
+                is_in_catalogue = take(write, ok, image) if take else False
+                if not is_in_catalogue:
                     self._catalogue.acknowledge(
                         txn, write.uuid, write.position, ok["revision"], ok.get("version"), image
                     )
@@ -591,10 +601,10 @@ def _ack(ok: Applied) -> Ack:
 
 def _came_early(results: list[OperationResult]) -> bool:
     """Return whether the registry rejected a batch with `sequence_gap`, because it overtook the previous batch."""
-    return any(
-        registry_images.is_result(one) and "error" in one and one["error"]["code"] == "sequence_gap"
-        for one in results[:1]
-    )
+    if not results:
+        return False
+    first = results[0]
+    return registry_images.is_result(first) and "error" in first and first["error"]["code"] == "sequence_gap"
 
 
 def _refusal(error: Refusal) -> GatewayError:

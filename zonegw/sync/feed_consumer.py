@@ -85,12 +85,15 @@ class FeedConsumer:
         self._learning = learning
         self._copy = BulkCopy(db, source.bulk, intake, data, self._wait_to_resume)
         self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
-        self._clock = clock = age_now if db.clock is time.monotonic else db.clock
+        clock = age_now if db.clock is time.monotonic else db.clock
+        self._clock = clock
         self._state.began_at = clock()
         lasting = machine_clocks if clock is age_now else lambda: {"simulated": clock()}
         self._last_contact = LastContact(db.store, clock, lasting)
         self._confirmations: deque[tuple[Position, float]] = deque()
-        self._resync = self._has_gap = self._has_lost = False
+        self._resync = False  # a full bootstrap is due
+        self._has_gap = False  # the changefeed can't continue at the catalogue's position
+        self._has_lost = False  # quarantined images must be fetched again
         self.last_error: str | None = None
         self.resyncs = 0
         self._moved = asyncio.Event()
@@ -212,7 +215,8 @@ class FeedConsumer:
             await self._fetch_lost()
         if self._has_gap:
             is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
-            if is_enough and (start := await self._catch_up.run(self._wait_to_resume)):
+            start = await self._catch_up.run(self._wait_to_resume) if is_enough else None
+            if start:
                 await self._enter(start, {})
             else:
                 self._resync = True
@@ -248,7 +252,8 @@ class FeedConsumer:
         As in a bootstrap, no change is missed: the changefeed is closed, and the images are from the catalogue's
         position or later.
         """
-        self._has_lost, read = False, self._store.read()
+        self._has_lost = False
+        read = self._store.read()
         self._resync |= self._intake.quarantine.dropped(read) > 0
         if self._resync or (position := self._catalogue.position(read)) is None:
             return

@@ -149,7 +149,9 @@ class History:
             )
 
     def _record(self, lost: Position | None) -> None:
-        self._lost, self._doubted, self._seen = lost, None, (self.position(), self._clock())
+        self._seen = self.position(), self._clock()
+        self._lost = lost
+        self._doubted = None
         self._store.when_ready(lambda: self._save(_KEY, lost))
 
     def _save(self, key: bytes, row: tuple[int, int | str] | None) -> None:

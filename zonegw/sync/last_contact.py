@@ -40,7 +40,8 @@ class LastContact:
         self._saved: float | None = None
         self._recalled: float | None = None
         with suppress(DamagedRow, TypeError):
-            stored, began = store.read().row("meta", _KEY) or {}, clock()
+            stored = store.read().row("meta", _KEY) or {}
+            began = clock()
             age_s = max((now - stored[name] for name, now in lasting().items() if name in stored), default=-1)
             if age_s >= 0:  # otherwise there is none, or the clock was set back
                 self._recalled = began - age_s

@@ -177,7 +177,8 @@ class Learning:
         return self._uplink.up
 
     def _add(self, projects: list[str]) -> None:
-        if new := {project for project in projects if not learnt.is_asked_for(self._store.read(), project)}:
+        new = {project for project in projects if not learnt.is_asked_for(self._store.read(), project)}
+        if new:
             with self._store.transaction(reserved=True) as txn:
                 for project in new:
                     learnt.put(txn, project, held=False)

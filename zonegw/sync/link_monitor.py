@@ -57,7 +57,10 @@ def estimate_drain_s(samples: Sequence[Sample], depth: int) -> float | None:
 
 def describe_overload(samples: Sequence[Sample]) -> str | None:
     """Return a message if a backlog has lasted for the whole window and has grown, although work gets through."""
-    if not samples or (span_s := samples[-1].time_s - samples[0].time_s) < WINDOW_S:
+    if not samples:
+        return None
+    span_s = samples[-1].time_s - samples[0].time_s
+    if span_s < WINDOW_S:
         return None
     first = samples[0]
     last = samples[-1]

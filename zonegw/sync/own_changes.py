@@ -85,9 +85,13 @@ class OwnChanges:
         def take(write: PendingWrite, ok: Applied, image: Image | None) -> bool:
             nonlocal reached
             position = self._newest = epoch, ok["revision"]
-            if position <= reached or (change := _change(write, ok, image, position)) is None:
+            if position <= reached:
                 return False
-            if advance and reached == (epoch, position[1] - 1) and (image is None or self._catalogue.shows(image)):
+            change = _change(write, ok, image, position)
+            if change is None:
+                return False
+            is_next = reached == (epoch, position[1] - 1)
+            if advance and is_next and (image is None or self._catalogue.shows(image)):
                 self._intake.answer(txn, change, write.position)
                 reached = position
                 return True
@@ -194,7 +198,8 @@ def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Pos
         "changed": ["locations"] if op == "update_image" else [],
     }
     if op == "delete_image":
-        change["deleted"], change["actor"] = True, write.command["actor"]
+        change["deleted"] = True
+        change["actor"] = write.command["actor"]
     elif image is not None and image["revision"] == position[1]:
         change["image"] = image
     else:

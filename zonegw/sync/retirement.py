@@ -60,7 +60,8 @@ class Retirement:
             work = asyncio.create_task(run())
             try:
                 while not self._is_retired():
-                    if (await asyncio.wait([work], timeout=self._look_s))[0]:
+                    done, _ = await asyncio.wait([work], timeout=self._look_s)
+                    if done:
                         return work.result()
             finally:
                 work.cancel()

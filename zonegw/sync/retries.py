@@ -226,7 +226,8 @@ class Retries:
                     if rows:
                         self._requeue(txn, rows, write["uuid"], overrides=False)
                 job["retried"] += len(rows)
-                job["left"] += not rows
+                if not rows:
+                    job["left"] += 1
         job["after"] = write["position"]
 
     def _is_due(self, txn: Txn, job: RetryJob, row: ParkedRow) -> bool:
@@ -252,9 +253,9 @@ class Retries:
         """
         registered = self.catalogue.registered(txn, head["write"]["uuid"])
         is_current = registered is None or registered["version"] == head["reason"].get("seen")
-        return not self.names_another(txn, head) and (
-            is_current or not any(_wins_always(row["write"]["command"]) for row in self.queue.chain(txn, head))
-        )
+        if self.names_another(txn, head):
+            return False
+        return is_current or not any(_wins_always(row["write"]["command"]) for row in self.queue.chain(txn, head))
 
     def _save(self, begun: RetryJob, job: RetryJob, *, done: bool) -> None:
         with self.store.transaction() as txn:

@@ -137,7 +137,8 @@ class Sessions:
         lost = lost or (last < session.acked_sequence and not is_new_epoch)
         if session.epoch != answer["epoch"]:
             session.entered_revision = answer["revision"]
-        session.token, self.window = answer["token"], answer.get("window", 0)
+        session.token = answer["token"]
+        self.window = answer.get("window", 0)
         session.epoch, session.epoch_revision = answer["epoch"], answer["epoch_revision"]
         session.epoch_began = answer["epoch_began"]
         with self._store.transaction() as txn:
@@ -229,7 +230,9 @@ class Sessions:
             )
             txn.put_row("meta", b"losses", losses[-LOSSES_MAX:])
             new = Session(str(self._new_uuid()), session.ordinal + 1)
-            new.epoch, new.epoch_revision, new.epoch_began = session.epoch, session.epoch_revision, session.epoch_began
+            new.epoch = session.epoch
+            new.epoch_revision = session.epoch_revision
+            new.epoch_began = session.epoch_began
             new.entered_revision = session.entered_revision
             self._queue.save_session(txn, new)
         self._opened = False

@@ -81,11 +81,11 @@ class Sync(Subsystem):
     def tasks(self) -> Tasks:
         db = self._db
         tasks = Tasks({"bulk copy": self.feed.remove_copied_files})
-        if self.revocations is not None and (holder := self._holder) is not None:
+        holder = self._holder
+        if self.revocations is not None and holder is not None:
             tasks["renewal"] = partial(holder.run, partial(renewed_certificate, db.config, holder))
-            tasks |= db.writers(
-                {"revocation list": self.revocations.run if db.store.is_writable else self.revocations.follow}
-            )
+            update_revocations = self.revocations.run if db.store.is_writable else self.revocations.follow
+            tasks |= db.writers({"revocation list": update_revocations})
         writers: Tasks = {
             "feed": self.feed.run,
             "feature level": self.level.run,

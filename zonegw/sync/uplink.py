@@ -122,7 +122,8 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
         group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
         names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
-        if len(offered := ",".join(stores)) <= STORES_CHARS_MAX:  # a truncated list would get valid rules refused
+        offered = ",".join(stores)
+        if len(offered) <= STORES_CHARS_MAX:  # a truncated list would get valid rules refused
             figures["stores"] = offered
         return msgspec.convert(
             {"state": document["state"], "every_s": every_s, "errors": names, **figures, **group}, ZoneReport
@@ -151,7 +152,9 @@ class Uplink:
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
         self.bulk = BulkReads(self._client, _translated)
         self.takeover = Takeover(self._client, config.zone, _translated)
-        self._failures = config.limits.heartbeat_failures_max - was_up
+        self._failures = config.limits.heartbeat_failures_max
+        if was_up:
+            self._failures -= 1
         self._registered = False
         # How long the last successful heartbeat took.
         self.round_trip_s = 0.0
@@ -304,7 +307,7 @@ class Uplink:
                     await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
-            report = status and _report(status, self._interval_s(), self._config.own_stores)
+            report = _report(status, self._interval_s(), self._config.own_stores) if status else None
             await self._heartbeat(deadline_s, report, is_regular=self.up)
 
     async def _heartbeat(
@@ -553,7 +556,8 @@ class Uplink:
                     refused[one] = error.message
                 else:
                     logger.warning("the registry was reminded that %s", one, extra=STATE_CHANGE)
-                    self._registered = self._registered and one.name != self._config.gateway
+                    if one.name == self._config.gateway:
+                        self._registered = False
         return refused
 
     async def metadefs(self) -> list[Metadef]:
@@ -616,7 +620,8 @@ class Uplink:
         after = str(wire.Cursor(*position))
         await self._turn_to_start()
         # In a large cloud, the start of each zone would otherwise send several messages to every other.
-        wanted, every_s = (replace(self._wanted, quiet=True), 1.0) if self._slack_s else (self._wanted, 0.5)
+        wanted = replace(self._wanted, quiet=True) if self._slack_s else self._wanted
+        every_s = 1.0 if self._slack_s else 0.5
         feed = self._client.changes(after, wanted=wanted, widened_from=known, heartbeat_s=every_s, brief=brief)
         with _translated():
             async for message in feed:

@@ -105,7 +105,8 @@ class Zones:
         for name, zone in answer.items():
             with skipped(f"zone {name}"):
                 known[name] = _endpoints(zone)
-                retired += [name] if "retired" in zone else []
+                if "retired" in zone:
+                    retired.append(name)
                 self._warn_of_rivals(name, zone.get("gateways") or {})
         newer = {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
         is_as_listed = all(known.get(name) == urls for name, urls in newer.items())
@@ -141,7 +142,8 @@ class Zones:
             self._taken[name] = _version(zone), endpoints
             if self._is_listed(name, _version(zone)):
                 return
-            if (known := known_zones(txn)).get(name) != endpoints:
+            known = known_zones(txn)
+            if known.get(name) != endpoints:
                 txn.put_row("meta", _KEY, known | {name: endpoints})
             if "retired" in zone and name not in zone_end.retired_zones(txn):
                 self.refresh_soon()

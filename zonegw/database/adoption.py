@@ -53,28 +53,28 @@ def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:
     if is_complete(txn):
         return
     position = txn.get("meta", _POSITION) or b"\x00"
-    place, after = (position[0], position[1:]) if position < _END else (0, b"")
-    left = STEP_ROWS
-    while left and place < len(_TABLES):
-        rows = list(islice(txn.scan(_TABLES[place], after), left))
+    table_index, after = (position[0], position[1:]) if position < _END else (0, b"")
+    rows_left = STEP_ROWS
+    while rows_left and table_index < len(_TABLES):
+        rows = list(islice(txn.scan(_TABLES[table_index], after), rows_left))
         for key, packed in rows:
-            with skipped(f"a row of {_TABLES[place]}"):
-                _adopt_row(txn, catalogue, zone, place, key, unpack(packed))
-        left -= len(rows)
-        if left:  # this table is done
-            place += 1
+            with skipped(f"a row of {_TABLES[table_index]}"):
+                _adopt_row(txn, catalogue, zone, table_index, key, unpack(packed))
+        rows_left -= len(rows)
+        if rows_left:  # this table is done
+            table_index += 1
             after = b""
         else:
             after = rows[-1][0] + b"\x00"
-    txn.put("meta", _POSITION, bytes((place,)) + after)
+    txn.put("meta", _POSITION, bytes((table_index,)) + after)
 
 
-def _adopt_row(txn: Txn, catalogue: Catalogue, zone: str, place: int, key: bytes, row: Any) -> None:
-    match _TABLES[place]:
+def _adopt_row(txn: Txn, catalogue: Catalogue, zone: str, table_index: int, key: bytes, row: Any) -> None:
+    match _TABLES[table_index]:
         case "catalogue" | "overlay":
             # The registry's version counts too, since it may refuse a pending delete.
             for image in (catalogue.get(txn, uuid_text(key)), catalogue.registered(txn, uuid_text(key))):
-                if image is not None and (place or image["home_zone"] == zone):
+                if image is not None and (table_index or image["home_zone"] == zone):
                     _adopt(txn, zone, image["uuid"], image["locations"])
         case "graves":
             _adopt(txn, zone, row["image"]["uuid"], row["locations"])
@@ -103,10 +103,14 @@ def begin_again(txn: Txn) -> None:
     txn.delete("meta", _POSITION)
     for key, packed in list(txn.scan(UNDELETED)):
         with skipped(f"a row of {UNDELETED}"):
-            heir = unpack(packed)["uuid"]
-            last: OwnerRow | None = txn.row("owners", key)
-            had = [*last.get("before", ()), last["uuid"]] if last else []
-            if all(txn.get(table, key_of(heir)) is None for table in ("catalogue", "overlay", "graves", "unseen")):
+            new_owner = unpack(packed)["uuid"]
+            owner_row: OwnerRow | None = txn.row("owners", key)
+            former_owners = [*owner_row.get("before", ()), owner_row["uuid"]] if owner_row else []
+            if all(txn.get(table, key_of(new_owner)) is None for table in ("catalogue", "overlay", "graves", "unseen")):
                 txn.delete(UNDELETED, key)
-            elif heir not in had and txn.get("garbage", key) is None:
-                txn.put_row("owners", key, OwnerRow(uuid=heir, sha512=last["sha512"] if last else None, before=had))
+            elif new_owner not in former_owners and txn.get("garbage", key) is None:
+                txn.put_row(
+                    "owners",
+                    key,
+                    OwnerRow(uuid=new_owner, sha512=owner_row["sha512"] if owner_row else None, before=former_owners),
+                )

@@ -20,23 +20,23 @@ POSITION_ROW = b"feed.position"
 _PASS = b"feed.pass"
 _EPOCH_PASS = b"feed.epoch_pass"
 # Size of the cache of `key_of`: a write needs the key of its image a dozen times.
-_KEYS_KEPT_MAX = 4096
+_CACHED_KEYS_MAX = 4096
 
 
-@lru_cache(_KEYS_KEPT_MAX)
+@lru_cache(_CACHED_KEYS_MAX)
 def key_of(uuid: str) -> bytes:
     """Return the 16 bytes of a UUID, which are the image's key in the tables. Raises ValueError for an invalid UUID."""
     key = bytes.fromhex(uuid.replace("-", "")) if len(uuid) == 36 else b""
     return key if len(key) == 16 else UUID(uuid).bytes
 
 
-def _succeeds(image: Image, other: Image | ImageChange) -> bool:
+def _is_successor(image: Image, other: Image | ImageChange) -> bool:
     """Return whether `image` is a later, different image that reuses the UUID of `other`, whose import was undone."""
     return image["number"] != other["number"] and image["revision"] > other["revision"]
 
 
 def _is_as_new(image: Image, known: Image) -> bool:
-    return _succeeds(image, known) or (image["version"] >= known["version"] and not _succeeds(known, image))
+    return _is_successor(image, known) or (image["version"] >= known["version"] and not _is_successor(known, image))
 
 
 class Catalogue:
@@ -58,7 +58,7 @@ class Catalogue:
         self.shows = shows
         self.now_us = now_us
         self._decoded = DecodedImages()
-        self._corrected: Callable[[Txn, str, Image | None, list[int]], None] = lambda *_: None
+        self._correction_listener: Callable[[Txn, str, Image | None, list[int]], None] = lambda *_: None
 
     def on_correction(self, listener: Callable[[Txn, str, Image | None, list[int]], None]) -> None:
         """Set the listener to call after writes to an image were parked, discarded or retried.
@@ -66,7 +66,7 @@ class Catalogue:
         It receives the transaction, the UUID, the image as readers saw it before, and the queue positions of the parked
         or discarded writes.
         """
-        self._corrected = listener
+        self._correction_listener = listener
 
     # Reads.
 
@@ -81,8 +81,8 @@ class Catalogue:
         """
         key = key_of(uuid)
         rows = txn.get("catalogue", key), txn.get("overlay", key)
-        if (kept := self._decoded.get(key, rows)) is not None:
-            return kept
+        if (cached := self._decoded.get(key, rows)) is not None:
+            return cached
         registered = None if rows[0] is None else txn.decode("catalogue", key, rows[0])[1]
         image = overlay.effective(registered, None if rows[1] is None else txn.decode("overlay", key, rows[1]))
         return None if image is None else self._decoded.keep(key, rows, image)
@@ -147,7 +147,7 @@ class Catalogue:
         A bootstrap can deliver such an image before the changefeed delivers the change.
         """
         known = self._registered(txn, key_of(change["uuid"]))
-        return known is not None and _succeeds(known, change)
+        return known is not None and _is_successor(known, change)
 
     def registered(self, txn: Txn, uuid: str) -> Image | None:
         """Return the latest known registry version of the image, without this zone's pending writes.
@@ -238,9 +238,9 @@ class Catalogue:
         key = key_of(uuid)
         row = txn.row("overlay", key) or overlay.empty()
         folded = txn.scan("folded", key + u64(after + 1), key + u64(2**64 - 1))
-        found = {int.from_bytes(one[16:], "big") for one, _ in islice(folded, rows)}
-        found.update(patch["position"] for patch in row["patches"] if patch["position"] > after)
-        return sorted(found)[:rows]
+        positions = {int.from_bytes(folded_key[16:], "big") for folded_key, _ in islice(folded, rows)}
+        positions.update(patch["position"] for patch in row["patches"] if patch["position"] > after)
+        return sorted(positions)[:rows]
 
     def undecided(self, txn: Txn, uuid: str) -> int:
         """Return how many pending or parked writes of this zone the overlay applies to the image."""
@@ -328,7 +328,7 @@ class Catalogue:
             self._fold(txn, key, row)
         overlay.add_own_versions(row, own_versions)
         self._save(txn, key, row, before)
-        self._corrected(txn, uuid, before, [])
+        self._correction_listener(txn, uuid, before, [])
 
     def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
         """Remove the patches of writes that are no longer pending or parked. `positions` must be in ascending order."""
@@ -337,11 +337,11 @@ class Catalogue:
         if (row := txn.row("overlay", key)) is not None:
             self._remove(txn, key, row, positions)
             self._save(txn, key, row, before)
-        self._corrected(txn, uuid, before, positions)
+        self._correction_listener(txn, uuid, before, positions)
 
     def _remove(self, txn: Txn, key: bytes, row: OverlayRow, positions: list[int]) -> None:
         for position in positions:
-            self._settle(txn, key, row, position)
+            self._forget_folded(txn, key, row, position)
             overlay.remove(row, position)
 
     def withdraw(self, txn: Txn, uuid: str) -> None:
@@ -362,7 +362,7 @@ class Catalogue:
             txn.put("folded", key + u64(position), b"")
 
     @staticmethod
-    def _settle(txn: Txn, key: bytes, row: OverlayRow, position: int) -> None:
+    def _forget_folded(txn: Txn, key: bytes, row: OverlayRow, position: int) -> None:
         if any(folding.is_folded(patch) for patch in row["patches"]):
             txn.delete("folded", key + u64(position))
 
@@ -375,7 +375,7 @@ class Catalogue:
         """
         key = key_of(uuid)
         _, row, before = self._rows(txn, key)
-        self._settle(txn, key, row, position)
+        self._forget_folded(txn, key, row, position)
         merged = prefetched.merged(txn, image, self._zone) if image else image
         overlay.acknowledge(row, position, revision, version, merged)
         if row["base"] is not None and not self.shows(row["base"]):
@@ -400,11 +400,11 @@ class Catalogue:
         before = self.get(txn, uuid)
         row = txn.row("overlay", key)
         if row is not None:
-            self._settle(txn, key, row, position)
+            self._forget_folded(txn, key, row, position)
             overlay.park(row, position)
             self._drop_registered_create(txn, key, row)
             self._save(txn, key, row, before)
-        self._corrected(txn, uuid, before, [position])
+        self._correction_listener(txn, uuid, before, [position])
 
     # Changes of the registry.
 
@@ -422,7 +422,7 @@ class Catalogue:
             registered = None
         else:
             if acked is not None:
-                self._settle(txn, key, row, acked)
+                self._forget_folded(txn, key, row, acked)
                 overlay.acknowledge(row, acked, change["revision"], change["version"], change["image"])
             registered = self._put_newer(txn, key, known, change["image"])
             self._drop_registered_create(txn, key, row)
@@ -482,7 +482,7 @@ class Catalogue:
         An image is dropped once it has no pending write and the changefeed, which is at `revision`, has reached its
         acks. One call checks up to `rows_max` images.
         """
-        left: list[Image] = []
+        dropped: list[Image] = []
         for key, _ in list(islice(txn.scan("outside"), rows_max)):
             row = txn.row("overlay", key) or overlay.empty()
             if overlay.is_pending(row) or row["acked"] > revision:
@@ -490,8 +490,8 @@ class Catalogue:
             txn.delete("outside", key)
             shown = overlay.newest(self._registered(txn, key), row["base"])
             if shown is not None and not self.shows(shown):
-                left += self.leave_tenant_set(txn, uuid_text(key), revision)
-        return left
+                dropped += self.leave_tenant_set(txn, uuid_text(key), revision)
+        return dropped
 
     def removed_locations(self, txn: Txn, image: Image) -> list[Location]:
         """Return the locations that the stored version of the image has and its newer version `image` lacks.
@@ -559,15 +559,15 @@ class Catalogue:
 
     def advance(self, txn: Txn, position: Position) -> None:
         """Record that all changes up to `position` are applied."""
-        now = self.position(txn)
-        if now is not None and position < now:
-            raise AssertionError(f"feed position would decrease from {now} to {position}")
+        current = self.position(txn)
+        if current is not None and position < current:
+            raise AssertionError(f"feed position would decrease from {current} to {position}")
         txn.put_row("meta", POSITION_ROW, list(position))
 
     def begin_epoch(self, txn: Txn, position: Position) -> None:
         """Clear the stored feed position if `position` is in another epoch, because the two can't be compared."""
-        now = self.position(txn)
-        if now is not None and now[0] != position[0]:
+        current = self.position(txn)
+        if current is not None and current[0] != position[0]:
             txn.delete("meta", POSITION_ROW)
 
     def forget_epoch(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
@@ -577,13 +577,13 @@ class Catalogue:
         images whatever their versions. Returns the key at which to continue, or None at the end.
         """
         txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
-        found = list(islice(txn.scan("overlay", after), rows))
-        for key, data in found:
+        batch = list(islice(txn.scan("overlay", after), rows))
+        for key, data in batch:
             row = txn.decode("overlay", key, data)
             before = overlay.effective(self._registered(txn, key), row)
             overlay.forget_acks(row)
             self._save(txn, key, row, before)
-        return found[-1][0] + b"\x00" if len(found) == rows else None
+        return batch[-1][0] + b"\x00" if len(batch) == rows else None
 
     def is_of_another_epoch(self, txn: Txn, key: bytes) -> bool:
         """Return whether the stored image may stem from another epoch than the running bootstrap.
@@ -613,16 +613,16 @@ class Catalogue:
 
         Returns their keys, and the key at which to continue or None at the end.
         """
-        present = self._pass(txn)
-        doomed: list[bytes] = []
-        last: bytes | None = None
-        for n, (key, data) in enumerate(txn.scan("catalogue", after)):
-            if n == rows:
-                return doomed, last
-            if txn.decode("catalogue", key, data)[0] != present:
-                doomed.append(key)
-            last = key + b"\x00"
-        return doomed, None
+        current_pass = self._pass(txn)
+        unseen_keys: list[bytes] = []
+        next_key: bytes | None = None
+        for scanned, (key, data) in enumerate(txn.scan("catalogue", after)):
+            if scanned == rows:
+                return unseen_keys, next_key
+            if txn.decode("catalogue", key, data)[0] != current_pass:
+                unseen_keys.append(key)
+            next_key = key + b"\x00"
+        return unseen_keys, None
 
     def forget(self, txn: Txn, key: bytes) -> list[Image]:
         """Drop an image that a resync did not find in the registry, and return a list with its last known version.
@@ -644,18 +644,18 @@ class Catalogue:
 
         Returns the images, and the key at which to continue or None at the end.
         """
-        found = list(islice(txn.scan("overlay", after), rows))
-        bases = [(key, txn.decode("overlay", key, data)["base"]) for key, data in found]
+        batch = list(islice(txn.scan("overlay", after), rows))
+        bases = [(key, txn.decode("overlay", key, data)["base"]) for key, data in batch]
         images = [base for key, base in bases if base is not None and txn.get("catalogue", key) is None]
-        return images, found[-1][0] + b"\x00" if len(found) == rows else None
+        return images, batch[-1][0] + b"\x00" if len(batch) == rows else None
 
     def settle_overlay(self, txn: Txn, revision: int, after: bytes, rows: int) -> bytes | None:
         """Remove the writes that a bootstrap at `revision` already includes from the next `rows` overlay rows.
 
         Returns the key at which to continue, or None at the end.
         """
-        found = list(islice(txn.scan("overlay", after), rows))
-        for key, data in found:
+        batch = list(islice(txn.scan("overlay", after), rows))
+        for key, data in batch:
             row = txn.decode("overlay", key, data)
             registered = self._registered(txn, key)
             if registered is None and not row["acked"]:
@@ -666,7 +666,7 @@ class Catalogue:
                 row["acked"] = revision
             overlay.drop_reached(row, revision)
             self._save(txn, key, row, before, reached=revision)
-        return found[-1][0] + b"\x00" if len(found) == rows else None
+        return batch[-1][0] + b"\x00" if len(batch) == rows else None
 
     def _drop_registered_create(self, txn: Txn, key: bytes, row: OverlayRow) -> None:
         if row["patches"] and (registered := self._registered(txn, key)) is not None:
@@ -695,8 +695,8 @@ class Catalogue:
         The row is deleted instead if the catalogue already includes all of its writes.
         """
         position = self.position(txn)
-        at = max(reached or 0, position[1] if position else 0)
-        if overlay.drop_reached(row, at):
+        revision = max(reached or 0, position[1] if position else 0)
+        if overlay.drop_reached(row, revision):
             txn.delete("overlay", key)
             after = self._registered(txn, key)
         else:
@@ -721,10 +721,15 @@ class Catalogue:
     def _index_number(txn: Txn, before: Image | None, after: Image | None) -> None:
         # Two images can have one number for a while, since a copy of this gateway's database may have used it too. The
         # number leads to the registered one, whose version is above 0.
-        was = None if before is None else before["number"]
+        old_number = None if before is None else before["number"]
         number = None if after is None else after["number"]
-        if before and was is not None and was != number and txn.get("numbers", u64(was)) == key_of(before["uuid"]):
-            txn.delete("numbers", u64(was))
+        if (
+            before
+            and old_number is not None
+            and old_number != number
+            and txn.get("numbers", u64(old_number)) == key_of(before["uuid"])
+        ):
+            txn.delete("numbers", u64(old_number))
         if after and number is not None:
             holder = txn.get("numbers", u64(number))
             key = key_of(after["uuid"])

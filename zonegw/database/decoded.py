@@ -17,7 +17,7 @@ Rows = tuple[bytes | None, bytes | None]
 """The rows of an image in the catalogue and in the overlay."""
 
 
-class _Kept(dict[str, Any]):
+class _CachedImage(dict[str, Any]):
     """A cached image with its serialized forms. A modified copy, such as `image | {...}`, is a plain dict."""
 
     __slots__ = ("rows", "texts")
@@ -34,22 +34,22 @@ class DecodedImages:
     def __init__(self, rows_max_bytes: int = ROWS_MAX_BYTES) -> None:
         self._rows_max_bytes = rows_max_bytes
         self._rows_bytes = 0
-        self._images: OrderedDict[bytes, _Kept] = OrderedDict()
+        self._images: OrderedDict[bytes, _CachedImage] = OrderedDict()
 
     def get(self, key: bytes, rows: Rows) -> Image | None:
         """Return the cached image if it was decoded from exactly these rows, else None."""
-        kept: Any = self._images.get(key)
-        return kept if kept is not None and kept.rows == rows else None
+        cached: Any = self._images.get(key)
+        return cached if cached is not None and cached.rows == rows else None
 
     def keep(self, key: bytes, rows: Rows, image: Image) -> Image:
         """Cache the image that was decoded from `rows`, replacing any earlier version, and return the cached object."""
         if (earlier := self._images.pop(key, None)) is not None:
             self._rows_bytes -= _size(earlier.rows)
-        kept = self._images[key] = _Kept(image, rows)
+        cached = self._images[key] = _CachedImage(image, rows)
         self._rows_bytes += _size(rows)
         while self._rows_bytes > self._rows_max_bytes:
             self._rows_bytes -= _size(self._images.popitem(last=False)[1].rows)
-        return cast("Image", kept)
+        return cast("Image", cached)
 
 
 def text_of(image: Image, encode: Callable[[Image, Any], bytes], form: Hashable) -> bytes:
@@ -57,13 +57,13 @@ def text_of(image: Image, encode: Callable[[Image, Any], bytes], form: Hashable)
 
     `encode` must depend only on its arguments, and `form` must have few distinct values.
     """
-    kept: object = image
-    if not isinstance(kept, _Kept):
+    cached: object = image
+    if not isinstance(cached, _CachedImage):
         return encode(image, form)
-    text = kept.texts.get((encode, form))
+    text = cached.texts.get((encode, form))
     if text is None:
         # A copy, since an encoder may return the text in a larger buffer.
-        text = kept.texts[encode, form] = bytes(memoryview(encode(image, form)))
+        text = cached.texts[encode, form] = bytes(memoryview(encode(image, form)))
     return text
 
 

@@ -37,29 +37,29 @@ def fold(patches: list[Patch]) -> list[int]:
     """
     folded: list[int] = []
     while len(patches) > PATCHES_MAX:
-        found = _last_foldable(patches)
-        if found is None:
+        foldable = _last_foldable(patches)
+        if foldable is None:
             break
-        at, older, newer = found
+        index, older, newer = foldable
         folded += [patch["position"] for patch in (older, newer) if not is_folded(patch)]
-        patches[at : at + 2] = [_folded(older, newer)]
+        patches[index : index + 2] = [_merge_patches(older, newer)]
     return folded
 
 
 def _last_foldable(patches: list[Patch]) -> tuple[int, UpdatePatch, UpdatePatch] | None:
-    for at in range(len(patches) - 2, -1, -1):
-        older = patches[at]
-        newer = patches[at + 1]
+    for index in range(len(patches) - 2, -1, -1):
+        older = patches[index]
+        newer = patches[index + 1]
         if older["kind"] == "update" and newer["kind"] == "update" and older["state"] == newer["state"] != "acked":
-            return at, older, newer
+            return index, older, newer
     return None
 
 
-def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
+def _merge_patches(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
     """Return one patch that has the effect of `older` followed by `newer`."""
     locations = {*newer["remove_locations"], *(location["key"] for location in newer["add_locations"])}
     kept = [location for location in older["add_locations"] if location["key"] not in locations]
-    members = _members(older, newer)
+    members = _merge_members(older, newer)
     before = _writers(older)
     after = _writers(newer)
     return {
@@ -84,7 +84,7 @@ def _folded(older: UpdatePatch, newer: UpdatePatch) -> UpdatePatch:
     }
 
 
-def _members(older: UpdatePatch, newer: UpdatePatch) -> _Members:
+def _merge_members(older: UpdatePatch, newer: UpdatePatch) -> _Members:
     given = dict(older.get("set_members", {}))
     removed = set(older.get("remove_members", ()))
     fresh = set(older.get("fresh_members", ()))
@@ -119,11 +119,11 @@ def remove_oldest(patch: UpdatePatch, position: int) -> None:
     """Remove the effects of the update at `position` from a folded patch, of which it must be the oldest update."""
     writers = patch["writers"]
     patch["updates"] = updates_in(patch) - 1
-    attributes = _take(writers["attributes"], position)
-    locations = _take(writers["locations"], position)
-    members = _take(writers["members"], position)
+    attributes = _pop_written_by(writers["attributes"], position)
+    locations = _pop_written_by(writers["locations"], position)
+    members = _pop_written_by(writers["members"], position)
     patch["set"] = {name: value for name, value in patch["set"].items() if name not in attributes}
-    patch["set_members"] = {name: one for name, one in patch["set_members"].items() if name not in members}
+    patch["set_members"] = {name: change for name, change in patch["set_members"].items() if name not in members}
     patch["unset"] = _without(attributes, patch["unset"])
     patch["remove_locations"] = _without(locations, patch["remove_locations"])
     patch["remove_members"] = _without(members, patch["remove_members"])
@@ -131,7 +131,7 @@ def remove_oldest(patch: UpdatePatch, position: int) -> None:
     patch["add_locations"] = [location for location in patch["add_locations"] if location["key"] not in locations]
 
 
-def _take(writers: dict[str, int], position: int) -> set[str]:
+def _pop_written_by(writers: dict[str, int], position: int) -> set[str]:
     """Remove and return the names that the update at `position` wrote."""
     names = {name for name, writer in writers.items() if writer == position}
     for name in names:

@@ -65,11 +65,11 @@ def exist(txn: Txn) -> bool:
 def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     """Return the former names of the image `uuid`, or of all images by default; at most _ROWS_MAX."""
     prefix = _ROWS + uuid.encode()
-    found = []
+    names = []
     for key, data in islice(txn.scan("meta", prefix, listing.successor(prefix)), _ROWS_MAX):
         with skipped("a former name"):
-            found.append(txn.decode("meta", key, data))
-    return found
+            names.append(txn.decode("meta", key, data))
+    return names
 
 
 def retained(txn: Txn, uuid: str) -> Image | None:
@@ -109,9 +109,9 @@ def _builds_like(txn: Txn, find: Find, image: Image) -> Iterator[Image]:
             yield other
 
 
-def _by_name(txn: Txn, find: Find, value: bytes, most: int = _NAMESAKES_MAX) -> Iterator[Image]:
+def _by_name(txn: Txn, find: Find, value: bytes, limit: int = _NAMESAKES_MAX) -> Iterator[Image]:
     entries = listing.walk(txn, [listing.PUBLIC], "name", reverse=True, value=value)
-    return filter(None, (find(txn, uuid) for _, uuid in islice(entries, most)))
+    return filter(None, (find(txn, uuid) for _, uuid in islice(entries, limit)))
 
 
 def follow(txn: Txn, before: Image | None, after: Image | None, find: Find, zone: str | None) -> None:

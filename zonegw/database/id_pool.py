@@ -46,15 +46,15 @@ class Rate:
         self._window_s = window_s
         self._clock = clock
         self._count = 0.0
-        self._at = clock()
+        self._updated_at = clock()
 
     def count(self) -> None:
         now = self._clock()
-        self._count = self._count * math.exp(-(now - self._at) / self._window_s) + 1
-        self._at = now
+        self._count = self._count * math.exp(-(now - self._updated_at) / self._window_s) + 1
+        self._updated_at = now
 
     def per_s(self) -> float:
-        return self._count * math.exp(-(self._clock() - self._at) / self._window_s) / self._window_s
+        return self._count * math.exp(-(self._clock() - self._updated_at) / self._window_s) / self._window_s
 
 
 class IdPool:
@@ -66,8 +66,8 @@ class IdPool:
     def __init__(self, limits: Limits, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._limits = limits
         self._clock = clock
-        self._hour = Rate(limits.id_rate_window_s, clock)
-        self._minute = Rate(limits.id_burst_window_s, clock)
+        self._average_rate = Rate(limits.id_rate_window_s, clock)
+        self._burst_rate = Rate(limits.id_burst_window_s, clock)
         self._warned = False
 
     def take(self, txn: Txn, *, again: bool = False) -> int | None:
@@ -86,13 +86,13 @@ class IdPool:
                     self._drop_used(state)
                 txn.put_row("meta", POOL_ROW, state)
                 self._count_take(again=again)
-                self._warn(_left(state))
+                self._warn_if_low(_count_free(state))
                 return number
         self._count_take(again=again)
-        self._warn(0)
+        self._warn_if_low(0)
         return None
 
-    def _warn(self, left: int) -> None:
+    def _warn_if_low(self, left: int) -> None:
         """Log one warning each time the count of free image numbers falls below the threshold."""
         low = self._is_low(left)
         if low and not self._warned:
@@ -120,12 +120,12 @@ class IdPool:
         state = self._state(txn)
         if not 1 <= first <= last <= NUMBER_MAX:
             raise ValueError(f"the registry granted the impossible block {first}..{last}")
-        if any(first <= b["last"] and b["first"] <= last for b in state["blocks"]):
+        if any(first <= block["last"] and block["first"] <= last for block in state["blocks"]):
             raise ValueError(f"the registry granted {first}..{last}, which overlaps a block on hand")
         if first <= state["highest"]:
             raise ValueError(f"the registry granted {first}..{last}, but {state['highest']} was handed out already")
         state["blocks"].append({"first": first, "last": last, "next": first, "token": token, "sealed": None})
-        state["blocks"].sort(key=lambda b: b["first"])
+        state["blocks"].sort(key=lambda block: block["first"])
         txn.put_row("meta", POOL_ROW, state)
 
     def seal(self, txn: Txn, reason: str) -> int:
@@ -147,11 +147,13 @@ class IdPool:
         return max(state["highest"], *(block["last"] for block in state["blocks"]), 0)
 
     def on_hand(self, txn: Txn) -> int:
-        return _left(self._state(txn))
+        return _count_free(self._state(txn))
 
     def covers(self, txn: Txn, number: int) -> bool:
         """Return whether `number` lies in an ID block of the pool that is not sealed."""
-        return any(not b["sealed"] and b["first"] <= number <= b["last"] for b in self._state(txn)["blocks"])
+        return any(
+            not block["sealed"] and block["first"] <= number <= block["last"] for block in self._state(txn)["blocks"]
+        )
 
     def blocks(self, txn: Txn) -> list[IdBlock]:
         """Return the pool's ID blocks, including sealed blocks, lowest numbers first."""
@@ -166,7 +168,7 @@ class IdPool:
         """
         target = max(self.target(), min(waiting, self._limits.id_block_max))
         on_hand = self.on_hand(txn)
-        live = sum(1 for b in self._state(txn)["blocks"] if not b["sealed"])
+        live = sum(1 for block in self._state(txn)["blocks"] if not block["sealed"])
         if on_hand > target // 2 or live >= self._limits.id_blocks_max:
             return None
         return max(1, min(self._limits.id_block_max, target - on_hand))
@@ -178,7 +180,7 @@ class IdPool:
 
     def rate_per_s(self) -> float:
         """Return the image creates per second, averaged over about `id_rate_window_s`."""
-        return self._hour.per_s()
+        return self._average_rate.per_s()
 
     def target(self) -> int:
         """Return how many free image numbers the pool should hold.
@@ -187,14 +189,14 @@ class IdPool:
         the next block is granted.
         """
         runway = self.rate_per_s() * self._limits.runway_h * 3600
-        burst = self._minute.per_s() * self._limits.id_burst_s
+        burst = self._burst_rate.per_s() * self._limits.id_burst_s
         most = self._limits.id_block_max * self._limits.id_blocks_max
         return max(self._limits.id_block_min, min(most, math.ceil(max(runway, burst))))
 
     def _count_take(self, *, again: bool) -> None:
         if not again:
-            self._hour.count()
-            self._minute.count()
+            self._average_rate.count()
+            self._burst_rate.count()
 
     @staticmethod
     def _state(txn: Txn) -> _State:
@@ -203,9 +205,9 @@ class IdPool:
 
     @staticmethod
     def _drop_used(state: _State) -> None:
-        state["blocks"] = [b for b in state["blocks"] if b["sealed"] or b["next"] <= b["last"]]
+        state["blocks"] = [block for block in state["blocks"] if block["sealed"] or block["next"] <= block["last"]]
 
 
-def _left(state: _State) -> int:
+def _count_free(state: _State) -> int:
     """Return how many image numbers are free in the unsealed blocks."""
-    return sum(b["last"] - b["next"] + 1 for b in state["blocks"] if not b["sealed"])
+    return sum(block["last"] - block["next"] + 1 for block in state["blocks"] if not block["sealed"])

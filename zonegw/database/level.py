@@ -27,14 +27,14 @@ class Keeper:
     def __init__(self, store: Store, registry: Registry) -> None:
         self._store = store
         self._registry = registry
-        self._heard = asyncio.Event()
-        registry.on_position(lambda _position, _age_s: self._heard.set())
+        self._heartbeat_arrived = asyncio.Event()
+        registry.on_position(lambda _position, _age_s: self._heartbeat_arrived.set())
 
     async def run(self) -> None:
         """Store the registry's feature level whenever a heartbeat reports a change. Runs until cancelled."""
         while True:
-            await self._heard.wait()
-            self._heard.clear()
+            await self._heartbeat_arrived.wait()
+            self._heartbeat_arrived.clear()
             if self._registry.level != in_force(self._store.read()):
                 with self._store.transaction(reserved=True) as txn:
                     txn.put_row("meta", _ROW, self._registry.level)

@@ -77,14 +77,14 @@ def of_all_zones(scopes: list[bytes]) -> list[bytes]:
 
 def image_scopes(image: Image, zone: str | None = None) -> list[bytes]:
     """Return the index prefixes (scopes) under which this zone indexes the image, such as public or by owner."""
-    found = [ALL]
+    scopes = [ALL]
     if image["owner"] is not None:
-        found.append(owner_scope(image["owner"]))
+        scopes.append(owner_scope(image["owner"]))
     if image["visibility"] in ("public", "community"):
-        found.append(PUBLIC if image["visibility"] == "public" else COMMUNITY)
+        scopes.append(PUBLIC if image["visibility"] == "public" else COMMUNITY)
     if image["visibility"] == "shared":
-        found += [member_scope(project, member["status"]) for project, member in image["members"].items()]
-    return found if is_listed(image, zone) else [_UNLISTED + scope for scope in found]
+        scopes += [member_scope(project, member["status"]) for project, member in image["members"].items()]
+    return scopes if is_listed(image, zone) else [_UNLISTED + scope for scope in scopes]
 
 
 def sort_value(image: Image, sort: SortKey) -> bytes:
@@ -136,7 +136,7 @@ def _all_heads(image: Image) -> tuple[bytes, ...]:
 @lru_cache(256)
 def _common_heads(*values: str | None) -> list[bytes]:
     codes = SORT_CODES["status"], SORT_CODES["disk_format"], SORT_CODES["container_format"]
-    return [code + (b"\x00" if one is None else text_value(one)) for code, one in zip(codes, values, strict=True)]
+    return [code + (b"\x00" if value is None else text_value(value)) for code, value in zip(codes, values, strict=True)]
 
 
 def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
@@ -168,7 +168,7 @@ def walk(
     """
     ranges = [_range(txn, scope + SORT_CODES[sort], value, after, reverse) for scope in scopes]
     merged = heapq.merge(*ranges, reverse=reverse)
-    return ((at, uuid_text(at[-16:])) for at, _ in groupby(merged))
+    return ((position, uuid_text(position[-16:])) for position, _ in groupby(merged))
 
 
 def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: bool) -> Iterator[bytes]:

@@ -156,7 +156,7 @@ class LocalStore(Store):
         )
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
-        self._notice_first_release()
+        self._restart_adoption_if_needed()
         self._page = int(self.env.stat()["psize"])
         # LMDB's write lock belongs to the thread that took it, so this one begins and ends every write transaction. The
         # thread of the event loop uses the transaction in between, never at the same time.
@@ -176,7 +176,7 @@ class LocalStore(Store):
         with closed_on_failure(self.abandon):
             self._check_format()
 
-    def _notice_first_release(self) -> None:
+    def _restart_adoption_if_needed(self) -> None:
         """Restart the `adoption` migration if release 32406e3 has opened this database."""
         try:
             undeleted = self.env.open_db(adoption.UNDELETED.encode(), create=False)
@@ -189,13 +189,13 @@ class LocalStore(Store):
 
     def _check_format(self) -> None:
         txn = self.read()
-        found = txn.row("meta", b"format")
-        if found is None:
+        stored_format = txn.row("meta", b"format")
+        if stored_format is None:
             txn.put_row("meta", b"format", FORMAT)
             self.commit()
-        elif found > FORMAT:
+        elif stored_format > FORMAT:
             raise ConfigError(
-                f"{self.directory} was written by a newer release (format {found}, this one reads {FORMAT}): "
+                f"{self.directory} was written by a newer release (format {stored_format}, this one reads {FORMAT}): "
                 "run that release"
             )
 
@@ -262,10 +262,12 @@ class LocalStore(Store):
         # After all callbacks that are ready now, so that one fsync covers their writes too.
         loop.call_soon(loop.call_soon, self._commit_unless_postponed, 1, GATHER_LOOKS)
 
-    def _commit_unless_postponed(self, waited: int, looks: int) -> None:
-        if looks and waited < len(self._waiters):  # new waiters have arrived since the last check, so more may follow
+    def _commit_unless_postponed(self, waiters_before: int, deferrals_left: int) -> None:
+        if deferrals_left and waiters_before < len(
+            self._waiters
+        ):  # new waiters have arrived since the last check, so more may follow
             loop = asyncio.get_running_loop()
-            loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), looks - 1)
+            loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), deferrals_left - 1)
             return
         self._commit_due = False
         if self._under_way is not None:
@@ -302,9 +304,9 @@ class LocalStore(Store):
         return 0.0 if self._under_way is None else time.perf_counter() - self._under_way.began
 
     def hanging(self) -> str | None:
-        if (for_s := self.commit_age_s()) <= COMMIT_HEALTHY_MAX_S:
+        if (age_s := self.commit_age_s()) <= COMMIT_HEALTHY_MAX_S:
             return None
-        return f"this gateway's disk has not finished a commit for {for_s:.0f} s"
+        return f"this gateway's disk has not finished a commit for {age_s:.0f} s"
 
     async def check_commits(self) -> None:
         """Raise Unavailable if a commit is hanging. This doesn't wait for a commit: a failed commit ends the

@@ -21,7 +21,7 @@ _COUNT = b"marker.count"
 _SLOT = b"marker.s"
 _UUID = b"marker.u"
 _NUMBER = b"marker.n"
-_KEPT = ("uuid", "number", "owner", "visibility", *(key for key in SORT_CODES if key != "id"))
+_MARKER_FIELDS = ("uuid", "number", "owner", "visibility", *(key for key in SORT_CODES if key != "id"))
 
 Marker = Image
 """A removed image, reduced to the fields that determine its sort position and who could see it."""
@@ -35,7 +35,7 @@ def remember(txn: Txn, image: Image) -> None:
         for key in _keys(oldest):
             if _row(txn, key, int) == slot:
                 txn.delete("meta", key)
-    kept = {name: cast("dict[str, Any]", image)[name] for name in _KEPT}
+    kept = {name: cast("dict[str, Any]", image)[name] for name in _MARKER_FIELDS}
     txn.put_row("meta", _SLOT + u64(slot), kept | {"members": dict.fromkeys(image["members"])})
     for key in _keys(image):
         txn.put_row("meta", key, slot)
@@ -45,8 +45,8 @@ def remember(txn: Txn, image: Image) -> None:
 def find(txn: Txn, name: str | int) -> Marker | None:
     """Return the pagination marker of the removed image with this UUID or image number, if it is still stored."""
     slot = _row(txn, _key(name), int)
-    found: Marker | None = None if slot is None else _row(txn, _SLOT + u64(slot), dict)
-    return found
+    marker: Marker | None = None if slot is None else _row(txn, _SLOT + u64(slot), dict)
+    return marker
 
 
 def _keys(image: Marker) -> list[bytes]:

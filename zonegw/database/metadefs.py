@@ -65,8 +65,8 @@ def get(txn: Txn, namespace: str) -> Metadef | None:
     """Return the metadata definitions of `namespace`, or None if the gateway has no such namespace."""
     if not 0 < len(namespace) <= NAME_CHARS_MAX:
         return None
-    found: Metadef | None = txn.row("metadefs", namespace.encode("utf-8", "replace"))
-    return found
+    metadef: Metadef | None = txn.row("metadefs", namespace.encode("utf-8", "replace"))
+    return metadef
 
 
 def names(txn: Txn) -> list[str]:
@@ -87,13 +87,13 @@ def begin_bootstrap(txn: Txn) -> None:
     txn.delete("meta", _COMPLETE)
 
 
-def replace_all(txn: Txn, found: list[Metadef]) -> None:
+def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
     """Replace all stored namespaces by the registry's list, and mark them as complete. Invalid namespaces are
     skipped.
     """
     for key, _ in list(txn.scan("metadefs")):
         txn.delete("metadefs", key)
-    for metadef in found:
+    for metadef in namespaces:
         with skipped("a namespace of metadata definitions"):
             msgspec.convert(metadef, _Metadef)
             txn.put_row("metadefs", metadef["namespace"].encode(), metadef)

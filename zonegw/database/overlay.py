@@ -159,10 +159,10 @@ def patched(image: Image, patch: UpdatePatch) -> Image:
         image.pop("ownerless", None)
     gone = {*patch["remove_locations"], *(location["key"] for location in patch["add_locations"])}
     kept = [location for location in image["locations"] if location["key"] not in gone]
-    return image | {"locations": kept + patch["add_locations"], "members": _members(image["members"], patch)}
+    return image | {"locations": kept + patch["add_locations"], "members": _patched_members(image["members"], patch)}
 
 
-def _members(members: dict[str, Member], patch: UpdatePatch) -> dict[str, Member]:
+def _patched_members(members: dict[str, Member], patch: UpdatePatch) -> dict[str, Member]:
     """Return an image's members with the patch applied, as the registry will apply it.
 
     A new member is pending by default. For an existing member, the fields that the patch sets change.
@@ -259,7 +259,7 @@ def _patch_with(row: OverlayRow, position: int) -> Patch | None:
 
 def insert_before_parked(row: OverlayRow, patch: Patch) -> None:
     """Insert the patch of a retried write ahead of the patches that are still parked."""
-    states = [one["state"] for one in row["patches"]]
+    states = [other["state"] for other in row["patches"]]
     row["patches"].insert(states.index("parked") if "parked" in states else len(states), patch)
 
 
@@ -298,8 +298,8 @@ def forget_acks(row: OverlayRow) -> None:
 
 def restore(row: OverlayRow, patch: Patch) -> None:
     """Insert the patch of an acknowledged write that is pending again, in the order of positions."""
-    others = [one for one in row["patches"] if one["position"] != patch["position"]]
-    row["patches"] = sorted([*others, patch], key=lambda one: one["position"])
+    others = [other for other in row["patches"] if other["position"] != patch["position"]]
+    row["patches"] = sorted([*others, patch], key=lambda other: other["position"])
 
 
 def mark_deleted(row: OverlayRow, revision: int) -> None:
@@ -327,10 +327,14 @@ def version_made_by(update: UpdateImage, registered: Image) -> int | None:
     made = max((version for name, version in versions.items() if name in attributes), default=0)
     changed = {name for name, version in versions.items() if version == made}
     applied = patched(registered, cast("UpdatePatch", patch_of(0, 0, update)))
-    return made if made and changed <= attributes and _undated(applied) == _undated(registered) else None
+    return (
+        made
+        if made and changed <= attributes and _without_update_times(applied) == _without_update_times(registered)
+        else None
+    )
 
 
-def _undated(image: Image) -> Image:
+def _without_update_times(image: Image) -> Image:
     members = {project: member | {"updated_at": 0} for project, member in image["members"].items()}
     return image | {"updated_at": 0, "members": members}
 

@@ -57,22 +57,22 @@ def location(txn: Txn, uuid: str) -> Location | None:
 
 
 def in_zone(image: Image, zone: str | None) -> Location | None:
-    return next((at for at in image["locations"] if at["zone"] == zone and "prefetched" in at), None)
+    return next((copy for copy in image["locations"] if copy["zone"] == zone and "prefetched" in copy), None)
 
 
-def is_permanent(image: Image, at: Location) -> bool:
+def is_permanent(image: Image, copy: Location) -> bool:
     """Return whether the location is active and is not evicted when its zone needs space.
 
     A prefetched copy in the home zone is permanent: after a zone's retirement, the new home zone has no other original.
     """
-    return at["status"] == "active" and ("prefetched" not in at or at["zone"] == image["home_zone"])
+    return copy["status"] == "active" and ("prefetched" not in copy or copy["zone"] == image["home_zone"])
 
 
 def arriving(txn: Txn, image: Image, zone: str) -> Image:
     """Record which prefetched location the registry lists for this zone, and return the image as `merged` does."""
     if (row := get(txn, image["uuid"])) is None:
         return image
-    ordinary = {at["key"] for at in image["locations"] if at["zone"] == zone and "prefetched" not in at}
+    ordinary = {copy["key"] for copy in image["locations"] if copy["zone"] == zone and "prefetched" not in copy}
     if row["location"] and row["location"]["key"] in ordinary:  # it was offered to a restored registry
         forget(txn, image["uuid"])
     elif row["registered"] != in_zone(image, zone):
@@ -84,9 +84,9 @@ def merged(txn: Txn, image: Image, zone: str | None) -> Image:
     """Return the image with this zone's prefetched location taken from the zone's own record, not from the registry."""
     if image["size"] is None or (row := get(txn, image["uuid"])) is None:
         return image
-    others = [at for at in image["locations"] if at["zone"] != zone or "prefetched" not in at]
+    others = [copy for copy in image["locations"] if copy["zone"] != zone or "prefetched" not in copy]
     own = location(txn, image["uuid"])
-    if own is None or any(at["key"] == own["key"] for at in others):
+    if own is None or any(copy["key"] == own["key"] for copy in others):
         return image | {"locations": others}
     # After a restore of the registry, another image may have the UUID.
     has_digest = image["os_hash_algo"] == "sha512"

@@ -100,7 +100,7 @@ class Quarantine:
             "reason": reason,
             "since_us": self._now_us(),
         }
-        txn.put_row("quarantine", _place(source, key), row)
+        txn.put_row("quarantine", _quarantine_key(source, key), row)
         txn.put_row("meta", _BYTES, used + (size if fits else 0))
         return fits
 
@@ -136,10 +136,10 @@ class Quarantine:
         The leader quarantines the other rows; a follower skips them.
         """
         for key, data in list(self._store.read().scan(table)):
-            found: list[Row] = []
+            decoded: list[Row] = []
             with suppress(NotLeader), self.row(table, key):
-                found.append(msgspec.convert(unpack(data), form))
-            yield from ((key, row) for row in found)
+                decoded.append(msgspec.convert(unpack(data), form))
+            yield from ((key, row) for row in decoded)
 
     def sweep(self, table: str, check: Callable[[Any], object]) -> int:
         """Quarantine the rows of `table` for which `check` raises, and return their number.
@@ -156,11 +156,11 @@ class Quarantine:
 
     def resolve(self, txn: Txn, source: str, key: bytes) -> None:
         """Remove a record from the quarantine, if it is there, because it was processed or replaced."""
-        place = _place(source, key)
-        data = txn.get("quarantine", place)
+        row_key = _quarantine_key(source, key)
+        data = txn.get("quarantine", row_key)
         if data is not None:
-            row = _read(place, data)
-            txn.delete("quarantine", place)
+            row = _decode_row(row_key, data)
+            txn.delete("quarantine", row_key)
             txn.put_row("meta", _BYTES, int(txn.row("meta", _BYTES) or 0) - len(row["data"] or b""))
 
     def put_back(self) -> int:
@@ -197,7 +197,7 @@ class Quarantine:
     # Queries.
 
     def listed(self, txn: Txn, rows_max: int | None = None) -> list[QuarantineRow]:
-        return [_read(place, data) for place, data in islice(txn.scan("quarantine"), rows_max)]
+        return [_decode_row(row_key, data) for row_key, data in islice(txn.scan("quarantine"), rows_max)]
 
     def count(self, txn: Txn) -> int:
         """Return the number of quarantined records, including images that were dropped because the quarantine was
@@ -233,17 +233,17 @@ def count_of(txn: Txn, source: str) -> int:
     return sum(1 for _ in txn.scan("quarantine", source.encode() + b"\x00", source.encode() + b"\x01"))
 
 
-def _read(place: bytes, data: bytes) -> QuarantineRow:
+def _decode_row(row_key: bytes, data: bytes) -> QuarantineRow:
     """Decode a row of the quarantine table. For a corrupt row, return a placeholder with the source and key only."""
     try:
         return msgspec.convert(unpack(data), QuarantineRow)
     except (ValueError, TypeError, msgspec.ValidationError):
-        source, _, key = place.partition(b"\x00")
+        source, _, key = row_key.partition(b"\x00")
         reason = "its row in the quarantine is damaged"
         return {"source": source.decode(errors="replace"), "key": key, "data": None, "reason": reason, "since_us": 0}
 
 
-def _place(source: str, key: bytes) -> bytes:
+def _quarantine_key(source: str, key: bytes) -> bytes:
     """Return a record's key in the quarantine table. A long key is hashed, so that it fits LMDB's limit with its
     prefix.
     """

@@ -60,8 +60,8 @@ def _add(txn: Txn, project: str, writes: int, size_bytes: int) -> None:
     else:
         txn.delete("meta", key)
     if size_bytes < 0 and not txn.count("queue") and not txn.count("parked"):
-        for left, _ in list(txn.scan("meta", _FIRST, _END)):
-            txn.delete("meta", left)
+        for stale_key, _ in list(txn.scan("meta", _FIRST, _END)):
+            txn.delete("meta", stale_key)
 
 
 @lru_cache(1024)

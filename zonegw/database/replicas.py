@@ -65,8 +65,10 @@ def wanted(image: Image, zone: str) -> Replica | None:
     """
     replica = of(image).get(zone)
     if replica is None and of(image) and zone == image["home_zone"]:
-        lost = (at for at in image["locations"] if (at["zone"], at["status"]) == (zone, "pending"))
-        return next((Replica(store=at["store"]) for at in lost), None)
+        lost = (
+            location for location in image["locations"] if (location["zone"], location["status"]) == (zone, "pending")
+        )
+        return next((Replica(store=location["store"]) for location in lost), None)
     return replica
 
 
@@ -74,7 +76,9 @@ def owed(image: Image | None, zone: str) -> bytes | None:
     """Return the image's replication backlog key if `zone` lacks a required copy that another zone can supply."""
     if image is None or wanted(image, zone) is None:
         return None
-    sources = sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"})
+    sources = sorted(
+        {location["zone"] for location in image["locations"] if location["zone"] and location["status"] == "active"}
+    )
     if not sources or zone in sources:
         return None
     uuid = bytes.fromhex(image["uuid"].replace("-", ""))

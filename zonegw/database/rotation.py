@@ -20,11 +20,11 @@ from zonegw.records import Image
 _HIGHEST = b"backup-order"
 
 
-def _key(image: Image) -> bytes:
+def _server_key(image: Image) -> bytes:
     return b"newest." + blake2b(pack(recovery_points.series(image)), digest_size=12).digest()
 
 
-def _own_key(image: Image) -> bytes:
+def _backup_key(image: Image) -> bytes:
     return b"newest-of." + UUID(image["uuid"]).bytes
 
 
@@ -64,16 +64,16 @@ def created(txn: Txn, image: Image) -> None:
     """Record a newly created image as the newest backup of its server, if it is a backup."""
     seen(txn, image)
     if image["properties"].get("image_type") == "backup" and recovery_points.names_server(image):
-        txn.put_row("meta", _key(image), image["uuid"])
-        txn.put("meta", _own_key(image), _key(image))
+        txn.put_row("meta", _server_key(image), image["uuid"])
+        txn.put("meta", _backup_key(image), _server_key(image))
 
 
 def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
     """Remove the rotation records of a deleted image, and return whether its server has a newer recovery point."""
-    if (key := txn.get("meta", _own_key(image))) is not None:
-        txn.delete("meta", _own_key(image))
+    if (key := txn.get("meta", _backup_key(image))) is not None:
+        txn.delete("meta", _backup_key(image))
     elif recovery_points.names_server(image):
-        key = _key(image)
+        key = _server_key(image)
     newest = None if key is None else txn.row("meta", key)
     if key is None or newest is None:
         return False

@@ -69,24 +69,24 @@ def _file_system(directory: Path) -> int | None:
 
     ext4, Btrfs and ZFS have such an ID; XFS only repeats the device number.
     """
-    found = os.statvfs(directory).f_fsid
-    return None if found in (0, directory.stat().st_dev) else found
+    file_system_id = os.statvfs(directory).f_fsid
+    return None if file_system_id in (0, directory.stat().st_dev) else file_system_id
 
 
 def unchanged(txn: Txn, directory: Path) -> bool:
     """Return whether the directory still has its recorded identity, and so is no copy. The first start records it."""
-    now = current(directory)
+    actual = current(directory)
     file_system = _file_system(directory)
     recorded: Identity | None = txn.row("meta", b"identity")
     recorded_system = txn.row("meta", _FILE_SYSTEM_ROW)
-    if recorded is not None and recorded != now:
-        if {**recorded, "device": now["device"]} != now:
+    if recorded is not None and recorded != actual:
+        if {**recorded, "device": actual["device"]} != actual:
             return False
         # A snapshot of Btrfs or ZFS has the same inode and birth time. A copy on another disk may get the same inode.
-        is_same = now["born"] is not None if recorded_system is None else recorded_system == file_system
+        is_same = actual["born"] is not None if recorded_system is None else recorded_system == file_system
         if not is_same:
             return False
-    if (recorded, recorded_system) != (now, file_system):
+    if (recorded, recorded_system) != (actual, file_system):
         record(txn, directory)
     return True
 

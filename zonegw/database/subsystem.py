@@ -55,8 +55,8 @@ class Database(Subsystem):
 
     def tasks(self) -> Tasks:
         adopt = partial(adoption.run, self.store, self.catalogue, self.config.zone)
-        mend = partial(repair.run, self.store, self.catalogue.get, self.config.zone)
-        return self.at_leader({"adoption": adopt, "repair of the index": mend})
+        repair_index = partial(repair.run, self.store, self.catalogue.get, self.config.zone)
+        return self.at_leader({"adoption": adopt, "repair of the index": repair_index})
 
     def document(self) -> dict[str, Any]:
         read = self.store.committed()

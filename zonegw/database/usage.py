@@ -15,7 +15,7 @@ from zonegw.records import Image
 # Set once all images are counted.
 _COUNTED = b"usage.kept"
 # The key prefix, followed by the hashed project, of a scheduled recount. The row is [last counted UUID, images, size].
-_DOUBTED = b"usage.doubted."
+_RECOUNT = b"usage.doubted."
 _NOT_BEGUN = ("", 0, "0")
 # Images per step of a recount; a step takes a few milliseconds.
 STEP_IMAGES = 128
@@ -52,15 +52,15 @@ def update(txn: Txn, before: Image | None, after: Image | None) -> None:
     if old != new:
         _add(txn, *old, sign=-1)
         _add(txn, *new, sign=1)
-        _follow(txn, before, sign=-1)
-        _follow(txn, after, sign=1)
+        _adjust_recount(txn, before, sign=-1)
+        _adjust_recount(txn, after, sign=1)
 
 
-def _follow(txn: Txn, image: Image | None, *, sign: int) -> None:
+def _adjust_recount(txn: Txn, image: Image | None, *, sign: int) -> None:
     """Add or subtract the image in a running recount of its owner's usage, if the recount has already passed it."""
     if image is None or image["owner"] is None:
         return
-    key = _DOUBTED + listing.hashed(image["owner"])
+    key = _RECOUNT + listing.hashed(image["owner"])
     row = txn.row("meta", key)
     if row is not None and image["uuid"] <= row[0]:
         images = row[1] + sign
@@ -79,7 +79,7 @@ def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
     for share in shares:
         if share != _NO_SHARE:
             _add_at(txn, share[:16], 1, int.from_bytes(share[16:]))
-    _count_anew(txn)
+    _restart_recounts(txn)
 
 
 def begin(txn: Txn, images: Iterable[Image]) -> None:
@@ -90,7 +90,7 @@ def begin(txn: Txn, images: Iterable[Image]) -> None:
         for image in images:
             _add(txn, *_share(image), sign=1)
         txn.put("meta", _COUNTED, b"")
-    _count_anew(txn)  # an earlier release may have changed images meanwhile
+    _restart_recounts(txn)  # an earlier release may have changed images meanwhile
 
 
 def doubt(txn: Txn, project: str | None) -> None:
@@ -100,18 +100,18 @@ def doubt(txn: Txn, project: str | None) -> None:
 
 
 def doubt_hashed(txn: Txn, key: bytes) -> None:
-    txn.put_row("meta", _DOUBTED + key, _NOT_BEGUN)
+    txn.put_row("meta", _RECOUNT + key, _NOT_BEGUN)
 
 
 def is_doubted(txn: Txn) -> bool:
-    return _first_doubted(txn) is not None
+    return _next_recount(txn) is not None
 
 
 def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
     """Count the next images of a project whose recount is scheduled. After its last image, store the new sums."""
-    if (key := _first_doubted(txn)) is None:
+    if (key := _next_recount(txn)) is None:
         return
-    last, images, size = txn.row("meta", _DOUBTED + key)
+    last, images, size = txn.row("meta", _RECOUNT + key)
     scopes = listing.of_all_zones([listing.OWNER + key])
     after = listing.successor(listing.text_value(last))
     uuids = [uuid for _, uuid in islice(listing.walk(txn, scopes, "id", reverse=False, after=after), STEP_IMAGES)]
@@ -119,20 +119,20 @@ def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
     images = images + len(sizes)
     size_bytes = int(size) + sum(sizes)
     if len(uuids) == STEP_IMAGES:
-        txn.put_row("meta", _DOUBTED + key, [uuids[-1], images, str(size_bytes)])
+        txn.put_row("meta", _RECOUNT + key, [uuids[-1], images, str(size_bytes)])
     else:
-        txn.delete("meta", _DOUBTED + key)
+        txn.delete("meta", _RECOUNT + key)
         txn.delete("usage", key)
         _add_at(txn, key, images, size_bytes)
 
 
-def _first_doubted(txn: Txn) -> bytes | None:
-    rows = txn.scan("meta", _DOUBTED, listing.successor(_DOUBTED))
-    return next((row.removeprefix(_DOUBTED) for row, _ in rows), None)
+def _next_recount(txn: Txn) -> bytes | None:
+    rows = txn.scan("meta", _RECOUNT, listing.successor(_RECOUNT))
+    return next((row.removeprefix(_RECOUNT) for row, _ in rows), None)
 
 
-def _count_anew(txn: Txn) -> None:
-    for row, _ in list(txn.scan("meta", _DOUBTED, listing.successor(_DOUBTED))):
+def _restart_recounts(txn: Txn) -> None:
+    for row, _ in list(txn.scan("meta", _RECOUNT, listing.successor(_RECOUNT))):
         txn.put_row("meta", row, _NOT_BEGUN)
 
 
@@ -142,7 +142,7 @@ def _share(image: Image | None) -> tuple[str | None, int, int]:
         return None, 0, 0
     copies = len(image["locations"])
     if copies > 1:
-        zones = [at["zone"] for at in image["locations"] if "prefetched" not in at]
+        zones = [location["zone"] for location in image["locations"] if "prefetched" not in location]
         copies = max(1, len(zones) - len(replicas.of(image).keys() & zones))
     return image["owner"], 1, (image["size"] or 0) * copies
 

@@ -329,7 +329,7 @@ class WriteQueue:
 
         For a refused write, whose ack is None, only the sequence and hash are retained.
         """
-        acked_us = self._age_us(txn)
+        acked_us = self._retention_clock_us(txn)
         with queue_shares.summed(txn) as count:
             for write, result in answered:
                 if write.payload is None or write.previous_hash is None or write.sequence != session.acked_sequence + 1:
@@ -353,8 +353,8 @@ class WriteQueue:
 
     def unsent(self, txn: Txn, positions: Iterable[int]) -> list[PendingWrite]:
         """Return the writes at `positions` that are pending and were not sent yet."""
-        found = (self.get(txn, position) for position in positions)
-        return [write for write in found if write is not None and write.sequence is None]
+        writes = (self.get(txn, position) for position in positions)
+        return [write for write in writes if write is not None and write.sequence is None]
 
     def park_behind(self, txn: Txn, head: int, write: PendingWrite) -> None:
         """Park an unsent write, which depends on the parked write at `head`."""
@@ -434,8 +434,8 @@ class WriteQueue:
     def parked_of(self, txn: Txn, uuid: str, after: int = 0, *, reverse: bool = False) -> Iterator[ParkedRow]:
         """Yield the parked writes of an image after the queue position `after`, in order or in reverse."""
         key = UUID(uuid).bytes
-        for found, _ in txn.scan("parked_images", key + u64(after + 1), key + u64(2**64 - 1), reverse=reverse):
-            if (row := txn.row("parked", found[16:])) is not None:  # it may be in quarantine
+        for index_key, _ in txn.scan("parked_images", key + u64(after + 1), key + u64(2**64 - 1), reverse=reverse):
+            if (row := txn.row("parked", index_key[16:])) is not None:  # it may be in quarantine
                 yield row
 
     def unpark(self, txn: Txn, write: PendingWrite) -> None:
@@ -458,7 +458,7 @@ class WriteQueue:
 
     # Retention.
 
-    def _age_us(self, txn: Txn) -> int:
+    def _retention_clock_us(self, txn: Txn) -> int:
         """Return the current time, in microseconds, on the clock by which retained writes expire.
 
         The clock starts at the newest retained write and advances only while the process runs. So a jump of the wall
@@ -480,25 +480,25 @@ class WriteQueue:
 
         With `under_pressure`, every retained write qualifies.
         """
-        oldest_us = self._age_us(txn) - int(self._limits.queue_retain_h * 3_600_000_000)
+        oldest_us = self._retention_clock_us(txn) - int(self._limits.queue_retain_h * 3_600_000_000)
         surplus = txn.count("retained") - self._limits.queue_retain_max_writes
-        doomed: list[bytes] = []
+        keys: list[bytes] = []
         for key, data in txn.scan("retained"):
-            due = under_pressure or surplus > len(doomed) or read_retained(txn, key, data)["acked_us"] < oldest_us
-            if not due or len(doomed) >= self._limits.prune_batch_max:
+            due = under_pressure or surplus > len(keys) or read_retained(txn, key, data)["acked_us"] < oldest_us
+            if not due or len(keys) >= self._limits.prune_batch_max:
                 break
-            doomed.append(key)
-        return doomed
+            keys.append(key)
+        return keys
 
     def prune(self, txn: Txn, *, under_pressure: bool = False) -> int:
         """Delete one batch of retained writes, as selected by `prunable`, and return their number."""
-        doomed = self.prunable(txn, under_pressure=under_pressure)
-        if doomed:
-            last = read_retained(txn, doomed[-1], txn.get("retained", doomed[-1]) or b"")
+        keys = self.prunable(txn, under_pressure=under_pressure)
+        if keys:
+            last = read_retained(txn, keys[-1], txn.get("retained", keys[-1]) or b"")
             txn.put_row("meta", PRUNED, msgspec.convert(last, RetainedOperation))
-        for key in doomed:
+        for key in keys:
             txn.delete("retained", key)
-        return len(doomed)
+        return len(keys)
 
 
 class _RetainedForm(RetainedOperation):

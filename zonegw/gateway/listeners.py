@@ -121,7 +121,7 @@ class Listeners:
         sync = role.sync
         garbage = role.blobs.ledger.garbage
         wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
-        nouns: list[Handlers] = [
+        handler_groups: list[Handlers] = [
             ParkedHandlers(_parked_writes(role)),
             QuarantineHandlers(store, db.quarantine, sync.feed, wake),
             QueueHandlers(store, db.queue, db.ids, sync.retries),
@@ -133,7 +133,7 @@ class Listeners:
             DataHandlers(role.images, blobs, role.data, role.uplink),
             WithdrawalHandlers(role.db, role.copies.prefetch, others),
         ]
-        return [route for noun in nouns for route in noun.routes()]
+        return [route for handlers in handler_groups for route in handlers.routes()]
 
     def images_app(self, status: Status, routes: Routes) -> web.Application:
         machine = self._machine
@@ -164,10 +164,12 @@ class Listeners:
         self.runners.append(runner)
         await web.SockSite(runner, listen(config.data_dir)).start()
 
-    async def listen(self, app: web.Application, address: Address, context: SSLContext | None, **heads: int) -> Address:
+    async def listen(
+        self, app: web.Application, address: Address, context: SSLContext | None, **size_limits: int
+    ) -> Address:
         """Serve `app` at `address`, and return the bound address. Raises OSError.
 
-        `heads` overrides aiohttp's size limits for lines, headers and buffers.
+        `size_limits` overrides aiohttp's size limits for lines, headers and buffers.
         """
         limits = self._config.limits
         options: dict[str, Any] = {
@@ -175,7 +177,7 @@ class Listeners:
             "max_headers": HEADERS_MAX,
             "max_line_size": LINE_MAX_BYTES,
             "read_bufsize": limits.read_buffer_bytes,
-        } | heads
+        } | size_limits
         runner = web.AppRunner(
             app,
             access_log=None,
@@ -209,7 +211,7 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
     def writing(route: web.RouteDef) -> web.RouteDef:
         handler = cast("Handler", route.handler)
 
-        async def answer(request: web.Request) -> web.StreamResponse:
+        async def respond(request: web.Request) -> web.StreamResponse:
             try:
                 if zone is not None and zone_end.is_retired(store.read()):
                     raise ZoneRetired(zone)
@@ -220,7 +222,7 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
 
         async def handle(request: web.Request) -> web.StreamResponse:
             await store.check_commits()  # writes that wait for a hanging disk would take all slots from reads
-            return await deadline.respond(request, store.writer(answer, request))
+            return await deadline.respond(request, store.writer(respond, request))
 
         return web.route(route.method, route.path, handle, **route.kwargs)
 

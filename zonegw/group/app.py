@@ -58,7 +58,7 @@ def build_group_app(
     """
 
     @web.middleware
-    async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def respond(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             _check_caller(request, replica)
             response = await handler(request)
@@ -69,7 +69,7 @@ def build_group_app(
         return response
 
     admission = Admission("group", answers, reads=(TOKENS_PATH, STEPS_PATH + "/{kind}", COPIES_PATH + "/{store}"))
-    app = admission.application(answer, body_max_bytes=limits.json_body_max_bytes)
+    app = admission.application(respond, body_max_bytes=limits.json_body_max_bytes)
     app.add_routes(routes)
     for prefix, part in forwarded.items():
         app.add_subapp(prefix, part)
@@ -175,7 +175,7 @@ class PeerHandlers:
         size = request.headers.get(SIZE_HEADER)
         self._arriving[id(request)] = request
         try:
-            stored = await store.write(key, self._received(request), None if size is None else int(size))
+            stored = await store.write(key, self._receive_copy(request), None if size is None else int(size))
         finally:
             del self._arriving[id(request)]
         if key in self._deleted:
@@ -183,7 +183,7 @@ class PeerHandlers:
             raise Conflict("these data were deleted meanwhile")
         return web.Response(status=201, text=stored.sha512)
 
-    async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
+    async def _receive_copy(self, request: web.Request) -> AsyncIterator[bytes]:
         """Yield the body of an incoming copy, and raise DataUnavailable if it stalls.
 
         The timeout is generous: the sender may itself be waiting for a slow client, and enforces that client's minimum

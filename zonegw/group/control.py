@@ -70,7 +70,7 @@ class GroupHandlers:
                 f"{name} votes already. If its disk was lost, run `zonegw rejoin` there. For another machine of that "
                 f"name, run `zonegw peer remove {name}` first"
             )
-        with _of_engine():
+        with _translating_engine_errors():
             await self._replica.changes.add(name, raft, api)
             incarnation = self._replica.changes.incarnation(name)
         return json_response({"name": name, "token": self._invite(name, incarnation, is_witness=not api)})
@@ -99,7 +99,7 @@ class GroupHandlers:
 
         Raises NotFound if it has expired, and Conflict if another machine has claimed it.
         """
-        with _of_engine():
+        with _translating_engine_errors():
             sealed = self._invitations.take(join, claim)
         if sealed is None:
             raise NotFound("the invitation has expired, or its gateway was restarted: run `zonegw peer add` again")
@@ -114,8 +114,8 @@ class GroupHandlers:
                 f"{name} is a gateway, which needs --api" if known.api else f"{name} is a witness: no --api"
             )
         if len(self._replica.gateways()) > 1:
-            await self._give_way(name)
-        with _of_engine():
+            await self._resign_if_affected(name)
+        with _translating_engine_errors():
             await self._replica.changes.move(name, raft, api)
         return json_response({"name": name})
 
@@ -126,13 +126,13 @@ class GroupHandlers:
             raise Conflict(f"{name} is the only gateway; add another one first")
         is_forced = (await json_object(request)).get("force") is True
         if name in replica.gateways() and not is_forced:
-            await self._check_spare(name)
-        await self._give_way(name)
-        with _of_engine():
+            await self._check_removable(name)
+        await self._resign_if_affected(name)
+        with _translating_engine_errors():
             await replica.changes.remove(name)
         return json_response({"name": name})
 
-    async def _give_way(self, name: str) -> None:
+    async def _resign_if_affected(self, name: str) -> None:
         """Transfer leadership if `name` is this gateway, and raise NotLeader so that the successor moves or removes
         it.
         """
@@ -140,7 +140,7 @@ class GroupHandlers:
             await self._roles.hand_over()
             raise NotLeader(f"{name} has transferred leadership")
 
-    async def _check_spare(self, name: str) -> None:
+    async def _check_removable(self, name: str) -> None:
         if await self._repair.is_needed(self._roles.current.store, name):
             raise Conflict(
                 f"no other connected gateway has some image data that {name} may have. Let it run until `zonegw "
@@ -161,7 +161,7 @@ async def _addresses(request: web.Request) -> tuple[str, str]:
 
 
 @contextmanager
-def _of_engine() -> Iterator[None]:
+def _translating_engine_errors() -> Iterator[None]:
     try:
         yield
     except engine_errors.RegistryError as error:

@@ -35,7 +35,7 @@ COPIES_PATH = "/copies"
 SIZE_HEADER = "X-Zonegw-Size"
 # How many pieces of an upload are buffered for another gateway. A piece is the result of one socket read.
 _PIECES_AHEAD_MAX = 2
-_LATE_ANSWER_MAX_S = 2.0
+_LATE_RESPONSE_MAX_S = 2.0
 
 Sizes = list[int | None]
 
@@ -88,10 +88,10 @@ class ReplicatedStores(OwnStores):
     def places(self, name: str, without: str | None = None) -> list[Place]:
         peers = self._peers
         others = dict.fromkeys(peers.linked() + (peers.others() if without is None else []))
-        there = [
+        remote = [
             AtGateway(self, peers, other, name) for other in others if name in self.replicated and other != without
         ]
-        return [*(super().places(name) if without != peers.name else ()), *there]
+        return [*(super().places(name) if without != peers.name else ()), *remote]
 
     # Writing.
 
@@ -105,11 +105,11 @@ class ReplicatedStores(OwnStores):
         """
         if not self._has_copies(store.name, key):
             return await super()._write(store, key, body, size, caller)
-        others = sorted(spread(key, self._enough_linked()), key=self._peers.is_impaired)
+        others = sorted(spread(key, self._require_enough_gateways()), key=self._peers.is_impaired)
         branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
             try:
-                stored = await store.write(key, self._branched(body, branches), size)
+                stored = await store.write(key, self._tee(body, branches), size)
             except (StorageFull, DataUnavailable) as error:
                 if not branches or branches[0].has_begun:
                     raise
@@ -120,35 +120,37 @@ class ReplicatedStores(OwnStores):
                 more = [name for name in able if name not in others[: len(branches)]]
                 lacking = self.copies - (len(able) - len(more))
                 branches += [_Branch(self, name, store.name, key, size) for name in more[:lacking]]
-                return await self._pass_on(body, branches, store.name, key)
+                return await self._write_to_others_only(body, branches, store.name, key)
             problems = {branch.name: await branch.problem(stored) for branch in branches}
         finally:
             for branch in branches:
                 branch.end()
-        await self._complete(stored, problems)
+        await self._complete_copies(stored, problems)
         return stored
 
-    async def _pass_on(self, body: AsyncIterator[bytes], branches: list["_Branch"], store: str, key: str) -> Stored:
+    async def _write_to_others_only(
+        self, body: AsyncIterator[bytes], branches: list["_Branch"], store: str, key: str
+    ) -> Stored:
         """Store an upload only at other gateways, because the local disk is full or has failed.
 
         The load balancer doesn't know that, and keeps sending uploads here.
         """
         digests = Digests()
-        async for _ in digests.passing(self._branched(body, branches)):
+        async for _ in digests.passing(self._tee(body, branches)):
             if sum(not branch.has_ended for branch in branches) < self.copies_needed:
                 break
         else:
             stored = digests.stored(key, store)
             outcomes = [await branch.problem(stored) for branch in branches]
-            have = outcomes.count(None)
-            if have >= self.copies_needed:
-                if have < self.copies:
+            copy_count = outcomes.count(None)
+            if copy_count >= self.copies_needed:
+                if copy_count < self.copies:
                     self.shortfalls += 1
                 return stored
         problems = [await branch.problem(digests.stored(key, store)) for branch in branches if branch.has_ended]
         raise next(filter(None, problems))
 
-    def _enough_linked(self) -> list[str]:
+    def _require_enough_gateways(self) -> list[str]:
         """Return the other connected gateways. Raise GatewaysAway if they are too few for `copies_needed` copies."""
         linked = self._peers.linked()
         if 1 + len(linked) < self.copies_needed:
@@ -162,34 +164,34 @@ class ReplicatedStores(OwnStores):
             return False
         return True
 
-    async def _complete(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
+    async def _complete_copies(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
         """Send a locally stored file to further gateways until it has enough copies; raise if it can't reach the
         minimum.
 
         `problems` maps each gateway that was already tried to its error, or to None if it has the file.
         """
-        have = 1 + sum(problem is None for problem in problems.values())
+        copy_count = 1 + sum(problem is None for problem in problems.values())
         backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
-        end = now() + self._limits.upload_wait_max_s  # links break while a gateway is paused
+        deadline = now() + self._limits.upload_wait_max_s  # links break while a gateway is paused
         while True:
             # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
             for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):
-                if have < self.copies and problems.get(name, True):
+                if copy_count < self.copies and problems.get(name, True):
                     problems[name] = await self._send_file(name, stored)
                     if problems[name] is None:
-                        have += 1
-            if have >= self.copies_needed:
-                if have < self.copies:
+                        copy_count += 1
+            if copy_count >= self.copies_needed:
+                if copy_count < self.copies:
                     self.shortfalls += 1
                 return
-            found = [problem for problem in problems.values() if problem is not None]
-            if found and all(isinstance(problem, StorageFull) for problem in found):
-                raise found[0]
-            if now() > end:
-                raise _too_few(self.copies_needed, "; ".join(map(str, found)))
+            errors = [problem for problem in problems.values() if problem is not None]
+            if errors and all(isinstance(problem, StorageFull) for problem in errors):
+                raise errors[0]
+            if now() > deadline:
+                raise _too_few(self.copies_needed, "; ".join(map(str, errors)))
             await asyncio.sleep(backoff.next_s())
 
-    async def _branched(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
+    async def _tee(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
         for branch in branches:
             branch.has_begun = True
         async for piece in body:
@@ -217,12 +219,12 @@ class ReplicatedStores(OwnStores):
         headers = {} if size is None else {SIZE_HEADER: str(size)}
         path = f"{COPIES_PATH}/{store}/{key}"
         max_s = self._limits.file_sync_max_s + self._limits.file_call_max_s
-        answer = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
-        if answer.status == StorageFull.http_status:
-            raise StorageFull("another gateway of this zone has no room for a copy", cause=f"{name}: {answer.text}")
-        if answer.status != 201:
-            raise PeerAway(name, answer.text)
-        return answer.body.decode()
+        response = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
+        if response.status == StorageFull.http_status:
+            raise StorageFull("another gateway of this zone has no room for a copy", cause=f"{name}: {response.text}")
+        if response.status != 201:
+            raise PeerAway(name, response.text)
+        return response.body.decode()
 
     # Reading.
 
@@ -233,54 +235,54 @@ class ReplicatedStores(OwnStores):
         """
         if not self._has_copies(name, key):
             return None
-        end = now() + self._limits.file_call_max_s
+        deadline = now() + self._limits.file_call_max_s
         while True:
             linked = self._peers.linked()
             try:
-                return await self._at_linked(name, key, size)
+                return await self._find_at_connected(name, key, size)
             except GatewaysAway:
-                if now() > end or (linked == self._peers.linked() and not self._peers.returning()):
+                if now() > deadline or (linked == self._peers.linked() and not self._peers.returning()):
                     raise
             await asyncio.sleep(self._limits.retry_delay_min_s)
 
-    async def _at_linked(self, name: str, key: str, size: int | None) -> Data | None:
+    async def _find_at_connected(self, name: str, key: str, size: int | None) -> Data | None:
         problem: DataUnavailable | None = None
         linked = self._peers.linked()
-        asked = [asyncio.ensure_future(self._holder(gateway, name, key, size)) for gateway in linked]
+        queries = [asyncio.ensure_future(self._find_at(gateway, name, key, size)) for gateway in linked]
         try:
-            for answer in asyncio.as_completed(asked):
+            for query in asyncio.as_completed(queries):
                 try:
-                    if (found := await answer) is not None:
-                        return found
+                    if (data := await query) is not None:
+                        return data
                 except DataUnavailable as error:
                     problem = error
         finally:
-            _let_end(asked)
+            _cancel_later(queries)
         if problem is not None or len(linked) < len(self._peers.others()):
             raise problem or _may_be_elsewhere()
         return None
 
-    async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> Data | None:
-        (there,) = await self.sizes_at(gateway, store, [key], self._limits.fetch_idle_max_s)
-        if there is None or size not in (None, there):
+    async def _find_at(self, gateway: str, store: str, key: str, size: int | None) -> Data | None:
+        (remote_size,) = await self.sizes_at(gateway, store, [key], self._limits.fetch_idle_max_s)
+        if remote_size is None or size not in (None, remote_size):
             return None
-        return Data.in_store(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
+        return Data.in_store(_PeerFileReader(self._peers, f"{COPIES_PATH}/{store}", gateway), key, remote_size)
 
     async def _whole_sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
         """Return for each key the size of its largest copy at any gateway, or None if there is no copy.
 
         Raises DataUnavailable if a gateway that may have a copy can't be queried.
         """
-        found = await super()._whole_sizes(store, keys)
+        largest = await super()._whole_sizes(store, keys)
         if store.name not in self.replicated:
-            return found
+            return largest
         for gateway in self._peers.others():
             if gateway not in self._peers.linked():
                 raise _may_be_elsewhere()
-            there = await self.sizes_at(gateway, store.name, list(map(name_of, keys)))
-            pairs = zip(found, there, strict=True)
-            found = [max((size for size in pair if size is not None), default=None) for pair in pairs]
-        return found
+            remote_sizes = await self.sizes_at(gateway, store.name, list(map(name_of, keys)))
+            pairs = zip(largest, remote_sizes, strict=True)
+            largest = [max((size for size in pair if size is not None), default=None) for pair in pairs]
+        return largest
 
     async def sizes_at(self, gateway: str, store: str, keys: list[str], max_s: float | None = None) -> Sizes:
         """Return the size of each key's copy at `gateway`, or None where it has none. Raises DataUnavailable.
@@ -291,10 +293,10 @@ class ReplicatedStores(OwnStores):
             return await self.sizes_here(store, keys)
         path = f"{COPIES_PATH}/{store}"
         max_s = max_s or self._limits.file_sync_max_s
-        answer = await self._peers.ask(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
-        if answer.status != 200:
-            raise PeerAway(gateway, answer.text)
-        return msgspec.json.decode(answer.body, type=Sizes)
+        response = await self._peers.ask(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
+        if response.status != 200:
+            raise PeerAway(gateway, response.text)
+        return msgspec.json.decode(response.body, type=Sizes)
 
     async def sizes_here(self, store: str, keys: list[str]) -> Sizes:
         """Return the size of each key's local copy, or None where there is none.
@@ -313,10 +315,10 @@ class ReplicatedStores(OwnStores):
         if gateway == self._peers.name:
             return await self.replicated[store].containers(digit)
         path = f"{COPIES_PATH}/{store}/containers/{digit}"
-        answer = await self._peers.ask(gateway, "GET", path, max_s=self._limits.file_sync_max_s)
-        if answer.status != 200:
-            raise PeerAway(gateway, answer.text)
-        return msgspec.json.decode(answer.body, type=list[tuple[str, int, float]])
+        response = await self._peers.ask(gateway, "GET", path, max_s=self._limits.file_sync_max_s)
+        if response.status != 200:
+            raise PeerAway(gateway, response.text)
+        return msgspec.json.decode(response.body, type=list[tuple[str, int, float]])
 
     def read_at(self, gateway: str, store: str, key: str, size: int, start: int = 0) -> AsyncGenerator[bytes]:
         """Stream the bytes from `start` up to `size` of the copy at `gateway`, which may be this gateway."""
@@ -329,11 +331,11 @@ class ReplicatedStores(OwnStores):
     async def delete(self, name: str, key: str) -> list[str]:
         if not self._has_copies(name, key):
             return await super().delete(name, key)
-        asked = [self._peers.name, *self._peers.linked()]
-        done = await asyncio.gather(*(self.delete_at(gateway, name, key) for gateway in asked))
+        gateways = [self._peers.name, *self._peers.linked()]
+        done = await asyncio.gather(*(self.delete_at(gateway, name, key) for gateway in gateways))
         if not any(done):
             raise DataUnavailable(f"no gateway can delete data of store {name} now")
-        clean = {gateway for gateway, is_done in zip(asked, done, strict=True) if is_done}
+        clean = {gateway for gateway, is_done in zip(gateways, done, strict=True) if is_done}
         return sorted({self._peers.name, *self._peers.others()} - clean)
 
     async def delete_at(self, gateway: str, store: str, key: str) -> bool:
@@ -343,9 +345,9 @@ class ReplicatedStores(OwnStores):
                 await self.get(store).delete(key)
                 return True
             path = f"{COPIES_PATH}/{store}/{key}"
-            answer = await self._peers.ask(gateway, "DELETE", path, max_s=self._limits.file_sync_max_s)
-            if answer.status != 204:
-                raise PeerAway(gateway, answer.text)
+            response = await self._peers.ask(gateway, "DELETE", path, max_s=self._limits.file_sync_max_s)
+            if response.status != 204:
+                raise PeerAway(gateway, response.text)
         except (OSError, GatewayError) as error:
             logger.warning("a copy in store %s can't be deleted now, will retry: %s", store, error)
             return False
@@ -432,7 +434,7 @@ class _Branch:
 
 
 @dataclass(frozen=True, slots=True)
-class _AtPeers:
+class _PeerFileReader:
     """A reader of the files below `path` at other gateways. It starts at the gateway `first`, and fails over to
     others.
     """
@@ -459,13 +461,13 @@ class _AtPeers:
             raise problem
 
 
-def _let_end(asked: list[asyncio.Task[Data | None]]) -> None:
+def _cancel_later(queries: list[asyncio.Task[Data | None]]) -> None:
     """Cancel requests that are no longer needed after a grace period, because cancelling closes their TLS
     connections.
     """
-    for task in asked:
+    for task in queries:
         task.add_done_callback(_ignore_error)
-        task.get_loop().call_later(_LATE_ANSWER_MAX_S, task.cancel)
+        task.get_loop().call_later(_LATE_RESPONSE_MAX_S, task.cancel)
 
 
 def _ignore_error(task: asyncio.Task[Data | None]) -> None:

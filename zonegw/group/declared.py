@@ -45,19 +45,19 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
     target = replica_directory(config.data_dir)
     with closing(open_store(config)) as store:
         if offline.is_founding(store):
-            offline.found_alone(config, rules, store, _own(rules))
+            offline.found_alone(config, rules, store, _own_member(rules))
         elif not has_store(target):
             authority = declared_authority(rules.authority, config.tls)
-            decision = await _decided(config, rules, authority, offline.is_single(store), stop)
+            decision = await _wait_for_decision(config, rules, authority, offline.is_single(store), stop)
             if decision is None:
                 return False
-            _make(config, rules, store, authority, decision)
+            _create_peer(config, rules, store, authority, decision)
         forget_disk_id(target)
         forget_permit(config.data_dir)
     return True
 
 
-async def _decided(
+async def _wait_for_decision(
     config: Config, rules: GroupRules, authority: Authority, has_data: bool, stop: asyncio.Event
 ) -> Found | Join | None:
     files = config.data_dir / "founding"
@@ -77,11 +77,13 @@ async def _decided(
         shutil.rmtree(files, ignore_errors=True)
 
 
-def _own(rules: GroupRules) -> Member:
+def _own_member(rules: GroupRules) -> Member:
     return Member(*rules.members[rules.name])
 
 
-def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join) -> None:
+def _create_peer(
+    config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join
+) -> None:
     """Create the peer's directory and Raft store, following the `decision` to bootstrap or to join the group.
 
     The Raft store comes last, so that a start after an interruption queries the other peers again.
@@ -89,12 +91,14 @@ def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Autho
     name = rules.name
     is_single = offline.is_single(store)
     if isinstance(decision, Found):
-        members = {one: Member(*at) for one, at in rules.members.items() if one == name or not is_single}
+        members = {
+            peer: Member(*addresses) for peer, addresses in rules.members.items() if peer == name or not is_single
+        }
         identity = replace(decision.identity, peers=tuple(members))
         decision = Join(identity, Membership(offline.FOUNDED_AT, members), recovering=False)
     identity = decision.identity
     members = dict(decision.membership.members)
-    raft = {**rules.raft_peers, **{one: member.raft for one, member in members.items() if member.raft}}
+    raft = {**rules.raft_peers, **{peer: member.raft for peer, member in members.items() if member.raft}}
     record = PeerRecord(
         name,
         config.zone,
@@ -107,7 +111,7 @@ def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Autho
     )
     PeerDirectory(rules.directory).replace(record, files_of(authority, name, identity.incarnation))
     if is_single:
-        offline.found_alone(config, rules, store, _own(rules))
+        offline.found_alone(config, rules, store, _own_member(rules))
     else:
         offline.mark(store, GROUP_ROW)
         # The first voters all begin with the same log, which has their addresses.

@@ -138,7 +138,7 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
     trusted = []
     with suppress(OSError, ValueError):  # the reader of [tls] reports these
         trusted = x509.load_pem_x509_certificates(tls.ca.read_bytes()) if tls else []
-    if any(one.public_key() == authority.key.public_key() for one in trusted):
+    if any(certificate.public_key() == authority.key.public_key() for certificate in trusted):
         raise ConfigError(
             f"group.authority: {directory} has the authority of the whole cluster, whose key no gateway may get: "
             "give the group one from `zonegw group authority NEW-DIR`"
@@ -148,11 +148,11 @@ def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Au
 
 def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:
     """Issue a new peer's certificate, and return its PEM files by name. A witness doesn't get the authority's key."""
-    made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
+    issued = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
     files = {
         "ca.pem": certificates.certificate_pem(authority.certificate),
-        "cert.pem": made.pem,
-        "key.pem": certificates.key_pem(made.key),
+        "cert.pem": issued.pem,
+        "key.pem": certificates.key_pem(issued.key),
     }
     if not is_witness:
         files[AUTHORITY_KEY] = certificates.key_pem(authority.key)

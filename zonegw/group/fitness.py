@@ -62,9 +62,9 @@ class Fitness:
         self._rests_until = float("-inf")
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get(FITNESS_PATH, self._answer)]
+        return [web.get(FITNESS_PATH, self._serve_report)]
 
-    async def _answer(self, _request: web.Request) -> web.Response:
+    async def _serve_report(self, _request: web.Request) -> web.Response:
         report = _Report(await self._faults(), self._replica.succession.has_slow_disk, now() < self._rests_until)
         return web.Response(body=msgspec.json.encode(report))
 
@@ -87,15 +87,17 @@ class Fitness:
         if role.uplink.up and not await self._faults():
             return
         for _ in range(_ROUNDS):
-            faults, answers = await asyncio.gather(self._faults(), asyncio.gather(*map(self._faults_at, candidates)))
-            found = zip(candidates, answers, strict=True)
-            better = {name: len(theirs) for name, theirs in found if theirs is not None and theirs < faults}
+            faults, candidate_faults = await asyncio.gather(
+                self._faults(), asyncio.gather(*map(self._faults_at, candidates))
+            )
+            by_candidate = zip(candidates, candidate_faults, strict=True)
+            better = {name: len(theirs) for name, theirs in by_candidate if theirs is not None and theirs < faults}
             candidates = sorted(better, key=better.__getitem__)
             if not candidates or self._roles.current is not role:
                 return
             await asyncio.sleep(_ROUND_PAUSE_S)
-        what = " and ".join(sorted(faults))
-        logger.warning("this leader can't use %s; handing over to %s", what, candidates[0], extra=STATE_CHANGE)
+        fault_names = " and ".join(sorted(faults))
+        logger.warning("this leader can't use %s; handing over to %s", fault_names, candidates[0], extra=STATE_CHANGE)
         try:
             await self._roles.hand_over(candidates[0])
             self._rests_until = now() + _REST_S
@@ -110,12 +112,12 @@ class Fitness:
         """
         max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
         try:
-            answer = await self._peers.ask(name, "GET", FITNESS_PATH, max_s=max_s)
+            response = await self._peers.ask(name, "GET", FITNESS_PATH, max_s=max_s)
         except PeerAway:
             return None
-        if answer.status != 200:
+        if response.status != 200:
             return None
-        report = msgspec.json.decode(answer.body, type=_Report)
+        report = msgspec.json.decode(response.body, type=_Report)
         would_hand_back = report.has_slow_disk and not self._replica.succession.has_slow_disk
         return None if report.rests or would_hand_back else report.faults
 
@@ -125,8 +127,8 @@ class Fitness:
         """Probe this gateway's uplink and data stores, and return the names of those that fail."""
         probes = {
             _UPLINK: self._unless_busy(self._reaches_registry),
-            **{f"the data store {one.name}": _takes_files(one) for one in self._stores.files()},
-            **{f"the data store {one.name}": self._unless_busy(one.reachable) for one in self._stores.remote()},
+            **{f"the data store {store.name}": _is_writable(store) for store in self._stores.files()},
+            **{f"the data store {store.name}": self._unless_busy(store.reachable) for store in self._stores.remote()},
         }
         results = await asyncio.gather(*probes.values())
         return {name for name, works in zip(probes, results, strict=True) if not works}
@@ -153,7 +155,7 @@ class Fitness:
         return True
 
 
-async def _takes_files(store: FilesystemStore) -> bool:
+async def _is_writable(store: FilesystemStore) -> bool:
     if store.is_absent or store.problem() or store.disk.problem:
         return False
     try:

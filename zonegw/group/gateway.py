@@ -197,9 +197,9 @@ class GroupGateway:
 
     async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:
         async def send(leader: str) -> None:
-            answer = await self._router.ask(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
-            if answer.status != 204:
-                raise Unavailable("the leader has not recorded the tokens", cause=answer.text)
+            response = await self._router.ask(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
+            if response.status != 204:
+                raise Unavailable("the leader has not recorded the tokens", cause=response.text)
 
         await self._router.at_leader(lambda: self.roles.write(lambda role: tokens.record(role.store, changes)), send)
 
@@ -280,13 +280,13 @@ class Witness:
         self.replica.on_removed(partial(_end, self.failed))
         self.metrics.registry.register(CertificateMetrics("zonegw", None, self.replica.holder))
 
-    async def _scraped(self, _request: web.Request) -> web.Response:
+    async def _serve_metrics(self, _request: web.Request) -> web.Response:
         return metrics_response(self.metrics, gauges_of_witness(self.replica))
 
     async def __aenter__(self) -> "Witness":
         async with stopped_on_failure(self.__aexit__):
             if self._monitoring_listen:
-                routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._scraped)]
+                routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._serve_metrics)]
                 self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
             await self.replica.start()
         self._background.start({"group renewal": self.replica.holder.run}, partial(_fail, self.failed))

@@ -78,16 +78,16 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
 
     `attempt` raises Unavailable or OutcomeUnknown while no leader decides.
     """
-    end = now() + step.patience()
-    may_be_taken = False
+    deadline = now() + step.patience()
+    may_have_run = False
     while True:
         try:
             verdict = await attempt()
             break
         except (Unavailable, OutcomeUnknown) as error:
-            may_be_taken |= step.changes_image and not error.definite
-            if now() >= end:
-                if may_be_taken:
+            may_have_run |= step.changes_image and not error.definite
+            if now() >= deadline:
+                if may_have_run:
                     raise leadership_lost() from None
                 if error.definite:
                     raise error from None
@@ -99,8 +99,8 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
         result: Result = verdict.result
         return result
     refusal = verdict.refusal.error()
-    may_lack_receipt = isinstance(refusal, LeaseLost) and now() >= end
-    if may_be_taken and (may_lack_receipt or verdict.is_unknown_step):
+    may_lack_receipt = isinstance(refusal, LeaseLost) and now() >= deadline
+    if may_have_run and (may_lack_receipt or verdict.is_unknown_step):
         raise leadership_lost()
     raise refusal
 
@@ -127,17 +127,17 @@ class Leader:
         except (UnicodeError, OverflowError):
             raise BadRequest("the request has a string that is not UTF-8, or a number that is too large") from None
         kind: type = type(step)
-        answer = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
-        if answer.status == web.HTTPNotFound.status_code:
+        response = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
+        if response.status == web.HTTPNotFound.status_code:
             refusal = UnknownStep("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
             return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
-        if answer.status == web.HTTPInternalServerError.status_code:
+        if response.status == web.HTTPInternalServerError.status_code:
             raise GatewayError(
                 "The gateway failed to answer; its log has the reason.", cause=f"see the log of {leader}"
             )
-        if answer.status != 200:
-            raise OutcomeUnknown("the leading gateway of this zone has not decided", cause=answer.text)
-        verdict = msgspec.msgpack.decode(answer.body, type=Verdict)
+        if response.status != 200:
+            raise OutcomeUnknown("the leading gateway of this zone has not decided", cause=response.text)
+        verdict = msgspec.msgpack.decode(response.body, type=Verdict)
         return verdict if verdict.refusal else Verdict(msgspec.convert(verdict.result, _result_type(kind)))
 
     def routes(self) -> list[web.RouteDef]:

@@ -50,14 +50,14 @@ _COMMIT_ROWS = 50_000
 _FETCH_MAX_S = 10.0
 
 
-def _is_of_machine(table: str, key: bytes) -> bool:
+def _is_machine_local(table: str, key: bytes) -> bool:
     """Return whether a row stays in the machine's local database when a single gateway bootstraps a group."""
-    of_meta = (b"format", b"identity", b"data_store.", GROUP_ROW)
-    return table == "cache" or (table == "meta" and key.startswith(of_meta))
+    local_prefixes = (b"format", b"identity", b"data_store.", GROUP_ROW)
+    return table == "cache" or (table == "meta" and key.startswith(local_prefixes))
 
 
 @contextmanager
-def _stopped(config: Config | WitnessConfig) -> Iterator[tuple[LocalStore, GroupRules, PeerDirectory]]:
+def _lock_stopped_peer(config: Config | WitnessConfig) -> Iterator[tuple[LocalStore, GroupRules, PeerDirectory]]:
     if config.group is None:
         raise ConfigError("the configuration has no table [group]: add it, with directory, raft_listen and api_listen")
     try:
@@ -69,7 +69,7 @@ def _stopped(config: Config | WitnessConfig) -> Iterator[tuple[LocalStore, Group
         raise ConfigError(str(error)) from None
 
 
-def _opened(config: Config | WitnessConfig, rules: GroupRules, directory: Path) -> "closing[PeerStore]":
+def _open_raft_store(config: Config | WitnessConfig, rules: GroupRules, directory: Path) -> "closing[PeerStore]":
     return closing(
         PeerStore(directory, map_size_bytes=engine_limits(config.limits, rules).map_size_bytes, program=PROGRAM)
     )
@@ -123,7 +123,7 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
             split_address(address)
     except ValueError as error:
         raise ConfigError(str(error)) from None
-    with _stopped(config) as (store, rules, directory):
+    with _lock_stopped_peer(config) as (store, rules, directory):
         target = replica_directory(config.data_dir)
         if not is_founding(store) and (directory.exists or has_store(target)):
             raise ConfigError(
@@ -158,18 +158,18 @@ def _create_directory(directory: PeerDirectory, config: Config, name: str, raft:
 
 def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, members: dict[str, Member]) -> None:
     """Write a new group's initial state into an empty Raft store: the zone's `rows`, if any, and the membership."""
-    with _opened(config, rules, directory) as replica:
+    with _open_raft_store(config, rules, directory) as replica:
         head = state.Head(applied=FOUNDED_AT, counts=[0] * len(TABLES))
         head.digest = 0
-        for place, table in enumerate(TABLES):
+        for table_index, table in enumerate(TABLES):
             for key, value in rows.scan(table) if rows is not None else ():
-                if not _is_of_machine(table, key):
+                if not _is_machine_local(table, key):
                     coded = state.CODES[table] + key
                     row = state.sealed(coded, value)
                     replica.view().put(coded, row)
                     head.digest += state.checksum(row)
-                    head.counts[place] += 1
-                    if head.counts[place] % _COMMIT_ROWS == 0:
+                    head.counts[table_index] += 1
+                    if head.counts[table_index] % _COMMIT_ROWS == 0:
                         replica.commit()
         state.write_head(replica.view(), head)
         for index in (FOUNDED_AT - 1, FOUNDED_AT):
@@ -183,7 +183,7 @@ def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, m
 def _remove_zone_rows(store: LocalStore) -> None:
     for table in TABLES:
         while keys := list(
-            islice((key for key, _ in store.read().scan(table) if not _is_of_machine(table, key)), _COMMIT_ROWS)
+            islice((key for key, _ in store.read().scan(table) if not _is_machine_local(table, key)), _COMMIT_ROWS)
         ):
             with store.transaction() as txn:
                 for key in keys:
@@ -198,7 +198,7 @@ def _remove_zone_rows(store: LocalStore) -> None:
 
 def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
     """Create the directory and the empty Raft store of a peer that `zonegw peer add` has invited."""
-    with _stopped(config) as (store, _, directory):
+    with _lock_stopped_peer(config) as (store, _, directory):
         if is_single(store):
             raise ConfigError(
                 f"{config.data_dir} is that of a single gateway, whose writes would be lost. Let it send its queue, "
@@ -206,7 +206,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
             )
         token = Token.parse(token_text, "zonegw peer add")
         with claim_of(config.data_dir, token.join) as claim:
-            invitation = token.open_as(_fetched(token, claim), Invitation)
+            invitation = token.open_as(_fetch_invitation(token, claim), Invitation)
         record = invitation.record
         target = replica_directory(config.data_dir)
         if record.is_witness != isinstance(config, WitnessConfig):
@@ -225,19 +225,19 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
         return record
 
 
-def _fetched(token: Token, claim: str) -> bytes:
+def _fetch_invitation(token: Token, claim: str) -> bytes:
     address = urlsplit(token.urls[0]).netloc
     with closing(http.client.HTTPSConnection(address, timeout=_FETCH_MAX_S, context=token.context())) as connection:
         try:
             connection.request("GET", f"{JOINS_PATH}/{token.join}", headers={HEADER_CLAIM: claim})
-            answer = connection.getresponse()
-            body = answer.read(1 << 20)
+            response = connection.getresponse()
+            body = response.read(1 << 20)
         except (OSError, http.client.HTTPException) as error:
             raise ConfigError(
                 f"the gateway that made the token does not answer at {address} ({cause_of(error)}): check the network, "
                 "or run `zonegw peer add` again"
             ) from None
-    if answer.status != 200:
+    if response.status != 200:
         raise ConfigError(body.decode(errors="replace")[:300])
     return body
 
@@ -247,7 +247,7 @@ def _fetched(token: Token, claim: str) -> bytes:
 
 def rejoin(config: Config | WitnessConfig) -> PeerRecord:
     """Create an empty Raft store for a peer whose disk was lost. The peer votes again once it has caught up."""
-    with _stopped(config) as (store, _, directory):
+    with _lock_stopped_peer(config) as (store, _, directory):
         record = directory.read()
         target = replica_directory(config.data_dir)
         check_unfinished(store)
@@ -275,8 +275,11 @@ class Survivor:
 
 def survivor(config: Config) -> Survivor:
     """Summarize this stopped gateway's Raft log. Recovery loses least at the gateway with the highest (term, index)."""
-    with _stopped(config) as (_, rules, directory), _opened(config, rules, _store_of(config, directory)) as replica:
-        return _survivor(replica)
+    with (
+        _lock_stopped_peer(config) as (_, rules, directory),
+        _open_raft_store(config, rules, _store_of(config, directory)) as replica,
+    ):
+        return _summarize_log(replica)
 
 
 def _store_of(config: Config, directory: PeerDirectory) -> Path:
@@ -287,17 +290,17 @@ def _store_of(config: Config, directory: PeerDirectory) -> Path:
     return replica_directory(config.data_dir)
 
 
-def _survivor(replica: PeerStore) -> Survivor:
+def _summarize_log(replica: PeerStore) -> Survivor:
     last = replica.last_log_entry()
     name = replica.identity.peer
     members = Members(replica, Journal(replica)).effect.members
     if last is None or state.applied_index(replica.view()) < FOUNDED_AT or name not in members:
         raise ConfigError(f"{name} has not received the zone's database yet: choose another gateway")
     others = {other: member.raft for other, member in members.items() if other != name}
-    return Survivor(name, last.term, last.log_index, others, len(_doubtful(replica)))
+    return Survivor(name, last.term, last.log_index, others, len(_uncertain_entries(replica)))
 
 
-def _doubtful(replica: PeerStore) -> list[LogEntry]:
+def _uncertain_entries(replica: PeerStore) -> list[LogEntry]:
     """Return the log's tail from the first entry that may issue an image number and is not known to be committed.
 
     Another leader may have replaced that entry, and given the number to another image.
@@ -307,12 +310,12 @@ def _doubtful(replica: PeerStore) -> list[LogEntry]:
     return list(dropwhile(lambda entry: not state.may_change(payload_of(entry.command) or b"", "meta", POOL_ROW), tail))
 
 
-def _drop_doubtful(replica: PeerStore) -> None:
-    """Blank the possibly uncommitted log entries that `_doubtful` returns.
+def _blank_uncertain_entries(replica: PeerStore) -> None:
+    """Blank the possibly uncommitted log entries that `_uncertain_entries` returns.
 
     The log keeps its length, because the incarnations of later peers are log indexes, and must increase.
     """
-    if entries := _doubtful(replica):
+    if entries := _uncertain_entries(replica):
         replica.delete_log(entries[0].log_index, entries[-1].log_index)
     for command, index, term in entries:
         replica.put_log(index, term, command if payload_of(command) is None else regular_entry(b""))
@@ -321,15 +324,15 @@ def _drop_doubtful(replica: PeerStore) -> None:
 def recover(config: Config) -> Survivor:
     """Make this gateway the only peer of its group, after a majority of the peers is permanently lost.
 
-    It keeps its log, except for the entries that `_doubtful` returns. The other peers can never connect again. The zone
-    gives up its ID blocks, because those peers may have issued more numbers.
+    It keeps its log, except for the `_uncertain_entries`. The other peers can never connect again. The zone gives up
+    its ID blocks, because those peers may have issued more numbers.
     """
     with (
-        _stopped(config) as (store, rules, directory),
-        _opened(config, rules, _store_of(config, directory)) as replica,
+        _lock_stopped_peer(config) as (store, rules, directory),
+        _open_raft_store(config, rules, _store_of(config, directory)) as replica,
     ):
-        found = _survivor(replica)
-        if running := asyncio.run(answering(found.others.values())):
+        summary = _summarize_log(replica)
+        if running := asyncio.run(answering(summary.others.values())):
             raise ConfigError(
                 f"a peer answers at {', '.join(running)}. If a majority can still be started, start it: then nothing "
                 "is lost. If not, stop that peer first"
@@ -338,15 +341,15 @@ def recover(config: Config) -> Survivor:
             store_identity.forget(txn, is_copy=True)
         store.commit()
         before = Members(replica, Journal(replica)).effect
-        own = before.members[found.name]._replace(votes=True)
-        removed = before.removed_with({name: max(found.index, before.incarnation(name)) for name in found.others})
-        identity = replace(replica.identity, epoch=replica.identity.epoch + 1, peers=(found.name,), joined=False)
-        _drop_doubtful(replica)
+        own = before.members[summary.name]._replace(votes=True)
+        removed = before.removed_with({name: max(summary.index, before.incarnation(name)) for name in summary.others})
+        identity = replace(replica.identity, epoch=replica.identity.epoch + 1, peers=(summary.name,), joined=False)
+        _blank_uncertain_entries(replica)
         replica.put_identity(identity)
-        replica.put_members(membership.encode(Membership(found.index, {found.name: own}, removed), identity))
+        replica.put_members(membership.encode(Membership(summary.index, {summary.name: own}, removed), identity))
         replica.put_recovering(False)
         replica.put_positions({})
-        record = msgspec.structs.replace(directory.read(), epoch=identity.epoch, founders=[found.name])
-        directory.rewrite(msgspec.structs.replace(record, raft={found.name: own.raft}))
+        record = msgspec.structs.replace(directory.read(), epoch=identity.epoch, founders=[summary.name])
+        directory.rewrite(msgspec.structs.replace(record, raft={summary.name: own.raft}))
         replica.commit()
-        return found
+        return summary

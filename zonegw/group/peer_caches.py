@@ -34,7 +34,7 @@ CACHED_PATH = "/cached"
 _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
-class _Wish(msgspec.Struct):
+class _FetchRequest(msgspec.Struct):
     """A request that another gateway of the group fetch an image's data into its cache.
 
     The response is 200 with the data key once the bytes at `offset` are available, or 202 if they aren't yet.
@@ -47,7 +47,7 @@ class _Wish(msgspec.Struct):
 
 
 @dataclass(frozen=True, slots=True)
-class _AtPeer:
+class _PeerCacheFile:
     """A complete file in the cache of another gateway."""
 
     peers: Peers
@@ -72,7 +72,7 @@ class PeerCaches:
     def __init__(self, peers: Peers, limits: Limits) -> None:
         self._peers = peers
         self._limits = limits
-        self._places: dict[str, FairQueue] = defaultdict(lambda: FairQueue(FETCHES_MAX, "fetches"))
+        self._slots: dict[str, FairQueue] = defaultdict(lambda: FairQueue(FETCHES_MAX, "fetches"))
 
     async def find(self, key: str) -> Stream | None:
         if not is_plain_key(key):
@@ -80,9 +80,9 @@ class PeerCaches:
         for gateway in self._peers.linked():
             with suppress(PeerAway):
                 path = f"{CACHED_PATH}/{key}/size"
-                answer = await self._peers.ask(gateway, "GET", path, max_s=self._limits.fetch_idle_max_s)
-                if answer.status == 200:
-                    return _AtPeer(self._peers, gateway, key, int(answer.body))
+                response = await self._peers.ask(gateway, "GET", path, max_s=self._limits.fetch_idle_max_s)
+                if response.status == 200:
+                    return _PeerCacheFile(self._peers, gateway, key, int(response.body))
         return None
 
     async def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
@@ -95,9 +95,9 @@ class PeerCaches:
             if gateway in peers.linked():
                 failures += 1
             try:
-                async with self._places[gateway].place(PROJECT.get()):
+                async with self._slots[gateway].place(PROJECT.get()):
                     wanted = progress.wanted
-                    if (key := await self._fetched_at(gateway, progress)) is None:
+                    if (key := await self._request_fetch(gateway, progress)) is None:
                         return
                     async with aclosing(peers.read(gateway, f"{CACHED_PATH}/{key}/arriving", progress.offset)) as body:
                         async for piece in body:
@@ -108,15 +108,19 @@ class PeerCaches:
             except (PeerAway, NotFound):
                 await asyncio.sleep(self._limits.retry_delay_min_s)
 
-    async def _fetched_at(self, gateway: str, progress: Progress) -> str | None:
+    async def _request_fetch(self, gateway: str, progress: Progress) -> str | None:
         """Have `gateway` fetch the image, wait until it has the next bytes, and return their data key; None if it
         fails.
         """
         while True:
-            wish = msgspec.json.encode(_Wish(progress.expected, progress.offset, progress.wanted, PROJECT.get()))
-            answer = await self._peers.ask(gateway, "POST", CACHED_PATH, wish, max_s=2 * self._limits.fetch_idle_max_s)
-            if answer.status != 202:
-                return answer.body.decode() if answer.status == 200 else None
+            body = msgspec.json.encode(
+                _FetchRequest(progress.expected, progress.offset, progress.wanted, PROJECT.get())
+            )
+            response = await self._peers.ask(
+                gateway, "POST", CACHED_PATH, body, max_s=2 * self._limits.fetch_idle_max_s
+            )
+            if response.status != 202:
+                return response.body.decode() if response.status == 200 else None
 
 
 class CacheHandlers:
@@ -137,20 +141,20 @@ class CacheHandlers:
         ]
 
     async def fetch(self, request: web.Request) -> web.Response:
-        wish = _decoded(await request.read())
+        fetch_request = _decode_fetch_request(await request.read())
         note(request, outcome="read")
-        PROJECT.set(wish.project)
-        found = self._cache.begin(wish.expected, wanted=wish.wanted)
-        if found is None:
+        PROJECT.set(fetch_request.project)
+        source = self._cache.begin(fetch_request.expected, wanted=fetch_request.wanted)
+        if source is None:
             raise _not_cached(request)
-        if not isinstance(found, Fetch):
-            return web.Response(text=found.path.name)
+        if not isinstance(source, Fetch):
+            return web.Response(text=source.path.name)
         try:
             async with asyncio.timeout(self._limits.fetch_idle_max_s):
-                await found.until_available(wish.offset)
+                await source.until_available(fetch_request.offset)
         except TimeoutError:
             return web.Response(status=202)
-        return web.Response(text=found.expected.key)
+        return web.Response(text=source.expected.key)
 
     async def arriving(self, request: web.Request) -> web.StreamResponse:
         fetch = self._cache.fetching().get(request.match_info["key"])
@@ -165,20 +169,20 @@ class CacheHandlers:
         return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
 
     async def cached_size(self, request: web.Request) -> web.Response:
-        found = self._cache.peek(request.match_info["key"])
-        if found is None:
+        entry = self._cache.peek(request.match_info["key"])
+        if entry is None:
             raise _not_cached(request)
-        return web.Response(text=str(found[1]))
+        return web.Response(text=str(entry[1]))
 
 
-def _decoded(body: bytes) -> _Wish:
+def _decode_fetch_request(body: bytes) -> _FetchRequest:
     """Decode and validate a fetch request, whose UUID and keys will become file names. Raises BadRequest."""
     with suppress(msgspec.DecodeError, ValueError):
-        wish = msgspec.json.decode(body, type=_Wish)
-        uuid = wish.expected.uuid
-        copies = wish.expected.copies
+        fetch_request = msgspec.json.decode(body, type=_FetchRequest)
+        uuid = fetch_request.expected.uuid
+        copies = fetch_request.expected.copies
         if str(UUID(uuid)) == uuid and copies and all(is_plain_key(copy.key) for copy in copies):
-            return wish
+            return fetch_request
     raise BadRequest("the body must name an image by its UUID, and its copies by plain keys")
 
 

@@ -53,7 +53,7 @@ _RENEWAL_MAX_S = 3.0
 FIELD_MAX_BYTES = 64 << 10
 FIELDS_MAX = 256
 # The longest response is a page of parked writes.
-_ANSWER_MAX_BYTES = 128 << 20
+_RESPONSE_MAX_BYTES = 128 << 20
 
 
 class PeerAway(GatewaysAway):
@@ -150,7 +150,7 @@ def _session(pool: _Pool) -> aiohttp.ClientSession:
     )
 
 
-class _Sent:
+class _StreamedBody:
     """A streamed request body, each piece of which the receiver must accept within `max_s`.
 
     `problem` is the exception that the body's source raised, if any.
@@ -196,7 +196,7 @@ class Peers:
         self._unreachable: dict[str, str] = {}
         # Whether each gateway supports steps, as of its last response. This outlasts a broken link.
         self.takes_steps: dict[str, bool] = {}
-        replica.on_period(self._check)
+        replica.on_period(self._track_links)
         replica.require_of_gateways(self._settings.__contains__)
 
     @property
@@ -239,27 +239,27 @@ class Peers:
     async def probe(self) -> None:
         """Poll each connected gateway for its settings, which also shows that its API works. Runs until cancelled."""
         raft = self._replica.raft
-        all_at = 0.0
+        probe_all_at = 0.0
         while True:
             members = raft.members.effect.members
             linked = [name for name in members if members[name].api and raft.status.is_linked(name)]
-            if now() < all_at:
+            if now() < probe_all_at:
                 linked = [name for name in linked if name not in self._settings]
             else:
-                all_at = now() + _PROBE_EVERY_S
+                probe_all_at = now() + _PROBE_EVERY_S
             await asyncio.gather(*map(self._probe, linked))
             await asyncio.sleep(_PROBE_AGAIN_S)
 
     async def _probe(self, name: str) -> None:
         try:
-            answer = await self.ask(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
-            if answer.status != 200:
-                raise PeerAway(name, answer.text)
-        except PeerAway as away:
+            response = await self.ask(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
+            if response.status != 200:
+                raise PeerAway(name, response.text)
+        except PeerAway as error:
             self._settings.pop(name, None)
-            self._unreachable[name] = away.cause
+            self._unreachable[name] = error.cause
         else:
-            self._settings[name] = orjson.loads(answer.body)
+            self._settings[name] = orjson.loads(response.body)
             self.takes_steps[name] = TAKES_STEPS in self._settings[name]
             self._unreachable.pop(name, None)
 
@@ -274,10 +274,10 @@ class Peers:
             for name, cause in self._unreachable.items()
         ]
         differences = [
-            f"{what} of {name} and {self.name} differ: all gateways need the same"
+            f"{setting} of {name} and {self.name} differ: all gateways need the same"
             for name, theirs in self._settings.items()
-            for what in settings
-            if theirs.get(what) != settings[what]
+            for setting in settings
+            if theirs.get(setting) != settings[setting]
         ]
         return unreachable + differences
 
@@ -288,15 +288,17 @@ class Peers:
 
     # Requests.
 
-    def _check(self) -> None:
-        at = now()
+    def _track_links(self) -> None:
+        checked_at = now()
         for known in (self._settings, self._unreachable):
             for name in [name for name in known if not self._replica.raft.status.is_linked(name)]:
                 del known[name]
-        self._linked_at = {name: since for name, since in self._linked_at.items() if at - since < _RETURN_S}
-        self._linked_at |= dict.fromkeys((*self._replica.raft.status.connected, *self._replica.raft.observers), at)
+        self._linked_at = {name: since for name, since in self._linked_at.items() if checked_at - since < _RETURN_S}
+        self._linked_at |= dict.fromkeys(
+            (*self._replica.raft.status.connected, *self._replica.raft.observers), checked_at
+        )
         for watch in self._watches:
-            if watch.name not in self._linked_at or at - self._linked_at[watch.name] >= _LINK_GRACE_S:
+            if watch.name not in self._linked_at or checked_at - self._linked_at[watch.name] >= _LINK_GRACE_S:
                 watch.expire()
 
     @asynccontextmanager
@@ -342,13 +344,13 @@ class Peers:
         `max_s` limits the wait for the response, and for each piece of a streamed body. Such a body is not read before
         the gateway has accepted the request. Raises PeerAway, and the errors of `body`.
         """
-        sent = None if body is None or isinstance(body, bytes) else _Sent(body, max_s)
+        sent = None if body is None or isinstance(body, bytes) else _StreamedBody(body, max_s)
         try:
             async with self._watching(name, max_s) as watch:
                 options = {"data": body} if sent is None else {"data": sent.pieces(watch), "expect100": True}
                 session = self._small if sent is None else self._bulk
                 async with await self._request(session, name, method, path, headers=headers, **options) as response:
-                    return Answer(response.status, response.headers, await whole_body(response, _ANSWER_MAX_BYTES))
+                    return Answer(response.status, response.headers, await whole_body(response, _RESPONSE_MAX_BYTES))
         except (aiohttp.ClientError, OSError) as error:  # TimeoutError is one
             if sent is not None and sent.problem is not None:
                 raise sent.problem from None

@@ -9,9 +9,9 @@ from zonegw.errors import GatewaysAway
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.stores.interface import KEY_CHARS
 
-_LOOK_S = 0.1
-_LOOKS_MAX = 100
-_ANSWER_MAX_S = 30.0
+_POLL_INTERVAL_S = 0.1
+_POLLS_MAX = 100
+_RESPONSE_MAX_S = 30.0
 
 
 class Copies(Protocol):
@@ -37,20 +37,20 @@ class AtGateway:
     gateway: str
     store: str
 
-    async def _linked(self) -> None:
+    async def _require_connected(self) -> None:
         """Raise GatewaysAway unless the gateway is connected, after waiting briefly if its link has only just
         broken.
         """
-        for _ in range(_LOOKS_MAX):
+        for _ in range(_POLLS_MAX):
             if self.gateway not in self.peers.returning():
                 break
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         if self.gateway not in self.peers.linked():
             raise GatewaysAway("a gateway of this zone is away", cause=self.gateway, retry_after_s=1)
 
     async def size(self, name: str) -> int | None:
-        await self._linked()
-        return (await self.copies.sizes_at(self.gateway, self.store, [name], _ANSWER_MAX_S))[0]
+        await self._require_connected()
+        return (await self.copies.sizes_at(self.gateway, self.store, [name], _RESPONSE_MAX_S))[0]
 
     def read(self, name: str, start: int, end: int) -> AsyncGenerator[bytes]:
         return self.copies.read_at(self.gateway, self.store, name, end, start)
@@ -59,13 +59,13 @@ class AtGateway:
         await self.copies.send(self.gateway, self.store, name, body, size)
 
     async def delete(self, name: str) -> None:
-        await self._linked()
+        await self._require_connected()
         if not await self.copies.delete_at(self.gateway, self.store, name):
             raise PeerAway(self.gateway, f"it can't delete {name}")
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
-        await self._linked()
+        await self._require_connected()
         for digit in prefix[:1] or sorted(KEY_CHARS):
-            for found in await self.copies.containers_at(self.gateway, self.store, digit):
-                if found[0].startswith(prefix):
-                    yield found
+            for entry in await self.copies.containers_at(self.gateway, self.store, digit):
+                if entry[0].startswith(prefix):
+                    yield entry

@@ -36,7 +36,7 @@ from zonegw.stores.interface import KEY_CHARS, is_container, is_key
 logger = logging.getLogger(__name__)
 
 # The interval between two checks of which gateways are connected.
-_LOOK_S = 0.25
+_POLL_INTERVAL_S = 0.25
 # The pause between two size queries for `list_chunk_rows` files, each of which takes a disk some milliseconds.
 _PAUSE_S = 0.05
 
@@ -105,13 +105,13 @@ class Repair:
         self._problem = None
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._look())
-                group.create_task(self._delete_left(store))
+                group.create_task(self._watch_gateways())
+                group.create_task(self._delete_leftovers(store))
                 await self._compare_when_due(store)
         finally:
             self._seen = None
 
-    async def _look(self) -> None:
+    async def _watch_gateways(self) -> None:
         """Poll the gateways, and schedule a repair pass when they change or one has missed a copy. Runs until
         cancelled.
         """
@@ -121,23 +121,23 @@ class Repair:
                 self._due_at = 0.0
                 self._missing = None
                 self._changes += 1
-            away = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
-            self._linked_at = {name: away.get(name, now()) for name in self._peers.others()}
-            await asyncio.sleep(_LOOK_S)
+            unreachable = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
+            self._linked_at = {name: unreachable.get(name, now()) for name in self._peers.others()}
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
-    def _is_back_soon(self) -> bool:
+    def _may_be_restarting(self) -> bool:
         """Return whether a gateway has been unreachable for less than `repair_after_s`, and so may only be
         restarting.
         """
-        away = self._linked_at.keys() - self._peers.linked()
-        return any(now() - self._linked_at[name] < self._rules.repair_after_s for name in away)
+        unreachable = self._linked_at.keys() - self._peers.linked()
+        return any(now() - self._linked_at[name] < self._rules.repair_after_s for name in unreachable)
 
     async def _compare_when_due(self, store: Store) -> None:
         limits = store.limits
         backoff = Backoff(limits.retry_delay_max_s, limits.lost_data_check_s)
         while True:
-            await asyncio.sleep(_LOOK_S)
-            if now() < self._due_at or self._is_back_soon():
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            if now() < self._due_at or self._may_be_restarting():
                 continue
             self._due_at = now() + limits.lost_data_check_s
             if await self.compare(store):
@@ -161,15 +161,15 @@ class Repair:
             if self._changes == changes:
                 self._missing = missing
 
-        missing = sum([1 async for _ in self._short(store, problems)])
+        missing = sum([1 async for _ in self._find_under_replicated(store, problems)])
         if missing or not problems:  # a gateway that could not be asked may lack some
             note(missing)
         if missing:
             left = 0
-            async for file in self._short(store, problems):
+            async for file in self._find_under_replicated(store, problems):
                 if self._changes != changes:
                     return False
-                if await self._complete(store, file, problems):
+                if await self._complete_copies(store, file, problems):
                     missing -= 1
                     note(max(missing, left, 1))
                 else:
@@ -180,7 +180,7 @@ class Repair:
         self._problem = problems[-1] if problems else None
         return not missing and not problems
 
-    async def _short(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
+    async def _find_under_replicated(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
         """Yield the files that have too few copies, or a truncated copy. `problems` receives the last error."""
         async for wanted in self._with_containers(store, problems):
             for name in self._stores.replicated:
@@ -190,11 +190,17 @@ class Repair:
                         sizes[gateway] = await self._stores.sizes_at(gateway, name, list(wanted))
                     except DataUnavailable as error:
                         problems[:] = [str(error)]
-                for place, (key, sha512) in enumerate(wanted.items()):
-                    file = _File(name, key, sha512, {gateway: found[place] for gateway, found in sizes.items()})
+                for index, (key, sha512) in enumerate(wanted.items()):
+                    file = _File(
+                        name, key, sha512, {gateway: their_sizes[index] for gateway, their_sizes in sizes.items()}
+                    )
                     # A file that no gateway has is in another data store, or lost (`zonegw.copies.lost_data`).
-                    there = sum(size is not None for size in file.sizes.values())
-                    if there and len(file.holders) < max(there, self._stores.copies) and not _is_gone(store, key):
+                    copy_count = sum(size is not None for size in file.sizes.values())
+                    if (
+                        copy_count
+                        and len(file.holders) < max(copy_count, self._stores.copies)
+                        and not _is_gone(store, key)
+                    ):
                         yield file
 
     async def is_needed(self, store: Store, gateway: str) -> bool:
@@ -211,11 +217,11 @@ class Repair:
                 sizes = await self._stores.sizes_at(other, name, list(wanted))
                 elsewhere.update(key for key, size in zip(wanted, sizes, strict=True) if size is not None)
             for key in wanted.keys() - elsewhere:
-                if self._is_in_files(store, key) and not await _is_on(pack_stores, key):
+                if self._is_in_replicated_store(store, key) and not await _is_in_packs(pack_stores, key):
                     return True
         return False
 
-    def _is_in_files(self, store: Store, key: str) -> bool:
+    def _is_in_replicated_store(self, store: Store, key: str) -> bool:
         """Return whether the data belong in a replicated data store, as staged data or as an image's active
         location.
         """
@@ -224,8 +230,12 @@ class Repair:
         if uuid is None:
             return self._stores.local.name in self._stores.replicated and not _is_gone(store, key)
         image = Catalogue().get(read, uuid)
-        found = (at for at in (image["locations"] if image else ()) if at["key"] == key and at["status"] == "active")
-        return any(at["store"] in self._stores.replicated for at in found)
+        active = (
+            location
+            for location in (image["locations"] if image else ())
+            if location["key"] == key and location["status"] == "active"
+        )
+        return any(location["store"] in self._stores.replicated for location in active)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
         """Yield the keys and hashes of this zone's staged and owned data, in batches.
@@ -254,17 +264,17 @@ class Repair:
         async for wanted in self._wanted(store):
             yield wanted
         for name, digit in product(filter(self._stores.may_have_manifests, self._stores.replicated), sorted(KEY_CHARS)):
-            found: set[str] = set()
+            names: set[str] = set()
             for gateway in (self._peers.name, *self._peers.linked()):
                 try:
-                    found.update(row[0] for row in await self._stores.containers_at(gateway, name, digit))
+                    names.update(row[0] for row in await self._stores.containers_at(gateway, name, digit))
                 except DataUnavailable as error:
                     problems[:] = [str(error)]
-            rest = iter(found)
-            while some := list(islice(rest, store.limits.list_chunk_rows)):
-                yield dict.fromkeys(some)
+            rest = iter(names)
+            while batch := list(islice(rest, store.limits.list_chunk_rows)):
+                yield dict.fromkeys(batch)
 
-    async def _complete(self, store: Store, file: _File, problems: list[str]) -> bool:
+    async def _complete_copies(self, store: Store, file: _File, problems: list[str]) -> bool:
         """Copy a file until it has enough copies and none is truncated. Return whether it needs no further repair."""
         holders = file.holders
         sizes = file.sizes
@@ -286,7 +296,7 @@ class Repair:
             try:
                 if is_container(file.key):
                     await self._check_container(source, file)
-                await self._stores.send(target, file.store, file.key, self._checked(source, file), file.size)
+                await self._stores.send(target, file.store, file.key, self._read_verified(source, file), file.size)
             except GatewayError as error:
                 problems[:] = [str(error)]
                 logger.warning("data %s can't be copied from %s to %s now: %s", file.key, source, target, error)
@@ -301,14 +311,14 @@ class Repair:
             self._stores.pack_stores[file.store].suspect(id_of(file.key))
             raise DataUnavailable(f"the copy of {file.key} at {source} is damaged")
 
-    async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
+    async def _read_verified(self, source: str, file: _File) -> AsyncIterator[bytes]:
         body = self._stores.read_at(source, file.store, file.key, file.size)
         async with aclosing(Expected(file.key, file.size, file.sha512, None, ()).verified(body)) as pieces:
             async for piece in pieces:
                 await self._bandwidth.take(len(piece), urgent=lambda: True)
                 yield piece
 
-    async def _delete_left(self, store: Store) -> None:
+    async def _delete_leftovers(self, store: Store) -> None:
         """Delete the copies whose delete a gateway missed while it was unreachable. Runs until cancelled.
 
         For a gateway that was removed from the group, only the records are dropped.
@@ -329,10 +339,10 @@ class Repair:
                     after = gateway.encode() + b"\x01"  # its other copies wait too
 
 
-async def _is_on(pack_stores: list[PackStore], key: str) -> bool:
+async def _is_in_packs(pack_stores: list[PackStore], key: str) -> bool:
     """Return whether any of the pack stores has the manifest for the data `key`, and all of its packs."""
-    found = [await Manifest.open(pack_store, key) for pack_store in pack_stores]
-    return any([await manifest.has_packs() for manifest in found if manifest is not None])
+    manifests = [await Manifest.open(pack_store, key) for pack_store in pack_stores]
+    return any([await manifest.has_packs() for manifest in manifests if manifest is not None])
 
 
 def _is_gone(store: Store, key: str) -> bool:

@@ -86,7 +86,7 @@ def translated(error: engine_errors.RegistryError) -> errors.GatewayError:
     return _ERRORS.get(error.http_status, errors.Unavailable)(error.message)
 
 
-def _of_witness(timing: Timing) -> Timing:
+def _witness_timing(timing: Timing) -> Timing:
     """Return `timing` with a longer average election timeout for a witness, so that a gateway usually wins
     elections.
     """
@@ -115,17 +115,17 @@ class Replica(Host):
     ) -> None:
         self.directory = PeerDirectory(rules.directory)
         self.record = self.directory.read()
-        timing = _of_witness(rules.timing) if self.record.is_witness else rules.timing
+        timing = _witness_timing(rules.timing) if self.record.is_witness else rules.timing
         self._tick_listeners: list[Callable[[state.Changes], None]] = []
         self._period_listeners: list[Callable[[], None]] = []
         self._leave_listeners: list[Callable[[str | None], None]] = []
         self._requirements: list[Callable[[str], bool]] = []
-        self._away_before: list[str] = []
+        self._disconnected_before: list[str] = []
         self._changes: state.Changes = []
         self._readers_waiting: list[asyncio.Future[None]] = []
         self._confirming: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
-        self._impatient: dict[asyncio.Future[None], None] = {}
+        self._fail_fast_readers: dict[asyncio.Future[None], None] = {}
         self._alone_since: float | None = None
         self._declared = rules.members
         self._newcomers = set[str]()
@@ -136,7 +136,7 @@ class Replica(Host):
         levels = FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format)
         machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
         try:
-            store = _opened(replica_directory(data_dir), self.record, limits, runtime)
+            store = _open_raft_store(replica_directory(data_dir), self.record, limits, runtime)
             with closed_on_failure(store.close):
                 super().__init__(
                     store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, shares_disk=True
@@ -256,7 +256,7 @@ class Replica(Host):
         elif self._alone_since is None:
             self._alone_since = now()
         if self.lacks_majority:
-            for waiter in self._impatient:
+            for waiter in self._fail_fast_readers:
                 if not waiter.done():
                     waiter.set_exception(self.no_quorum())
 
@@ -276,15 +276,15 @@ class Replica(Host):
         if self._confirming is None or self._confirming.done():
             self._confirming = loop.create_task(self._confirm())
         if not waits_for_majority:
-            self._impatient[waiter] = None
+            self._fail_fast_readers[waiter] = None
         try:
             await waiter
         finally:
-            self._impatient.pop(waiter, None)
+            self._fail_fast_readers.pop(waiter, None)
 
     async def _confirm(self) -> None:
         while self._readers_waiting:
-            await self._gather()
+            await self._gather_readers()
             waiters = self._readers_waiting
             self._readers_waiting = []
             try:
@@ -317,7 +317,7 @@ class Replica(Host):
         """
         return self.raft.pace.others_are_busy or self.raft.stalls.total_s > stalled_s
 
-    async def _gather(self) -> None:
+    async def _gather_readers(self) -> None:
         """Wait briefly while more reads keep arriving, so that they share one read index, which costs as much as
         several reads.
         """
@@ -367,14 +367,14 @@ class Replica(Host):
 
     def _keep_house(self) -> None:
         super()._keep_house()
-        away = self._away()
-        before = self._away_before
-        self._away_before = away
-        if away != before:
-            said = f"not connected with {', '.join(away)}" if away else "connected with all voters"
-            logger.log(logging.WARNING if away else logging.INFO, "%s", said, extra=STATE_CHANGE)
+        disconnected = self._disconnected_voters()
+        before = self._disconnected_before
+        self._disconnected_before = disconnected
+        if disconnected != before:
+            message = f"not connected with {', '.join(disconnected)}" if disconnected else "connected with all voters"
+            logger.log(logging.WARNING if disconnected else logging.INFO, "%s", message, extra=STATE_CHANGE)
 
-    def _away(self) -> list[str]:
+    def _disconnected_voters(self) -> list[str]:
         return [name for name in self.raft.others if not self.raft.is_connected(name)]
 
     def _why_removed(self) -> str | None:
@@ -404,15 +404,17 @@ class Replica(Host):
     def problem(self) -> str | None:
         """Return a status message with the group's problems that this peer knows, or None if there are none."""
         raft = self.raft
-        away = self._away()
-        found = [f"not connected with {', '.join(away)}"] if away and not self._stuck() else []
-        found += self.errors()
-        found += raft.storage_reports.of_others().values()
-        if away and not raft.status.connected and (own := self.addresses.own()) != self._listen:
-            found.append(f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})")
+        disconnected = self._disconnected_voters()
+        problems = [f"not connected with {', '.join(disconnected)}"] if disconnected and not self._stuck() else []
+        problems += self.errors()
+        problems += raft.storage_reports.of_others().values()
+        if disconnected and not raft.status.connected and (own := self.addresses.own()) != self._listen:
+            problems.append(
+                f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})"
+            )
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
-        found += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
-        return "; ".join(filter(None, [*found, self.holder.problem()])) or None
+        problems += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
+        return "; ".join(filter(None, [*problems, self.holder.problem()])) or None
 
     def status(self) -> dict[str, Any]:
         """Return this peer's Raft status for the status document. Only the leader knows the peers' `connected` and
@@ -435,7 +437,7 @@ class Replica(Host):
         }
 
 
-def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: Runtime) -> PeerStore:
+def _open_raft_store(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: Runtime) -> PeerStore:
     if not has_store(directory):
         raise ConfigError(
             f"{directory} is empty: this disk is new or was wiped, or its file system is not mounted. If its content "

@@ -95,7 +95,7 @@ class Roles:
         self._leaving: asyncio.Task[None] | None = None
         with machine.store.transaction() as txn:
             self._is_copy = not store_identity.unchanged(txn, replica.store.path)
-        self.current = self._made(leads=False)
+        self.current = self._build_role(leads=False)
         replica.raft.on_take_entries(self._propose)
         replica.leadership.on_change(self._notify)
         replica.on_tick(self._after_tick)
@@ -156,9 +156,9 @@ class Roles:
                 self.current.row_changed(TABLES[key[0] - 1], key[1:])
         raft = self._replica.raft
         if self._is_copy and changes and raft.leader not in (None, raft.name):
-            self._note_original()  # another disk issues the numbers
+            self._record_store_identity()  # another disk issues the numbers
 
-    def _note_original(self) -> None:
+    def _record_store_identity(self) -> None:
         self._is_copy = False
         with self._machine.store.transaction() as txn:
             store_identity.record(txn, self._replica.store.path)
@@ -166,7 +166,7 @@ class Roles:
     def _change(self, *, leads: bool) -> None:
         before = self.current
         before.store.end()
-        self.current = self._made(leads=leads)
+        self.current = self._build_role(leads=leads)
         self._end(before)
         self._start_tasks(self.current)
         if leads != before.leads:
@@ -174,7 +174,7 @@ class Roles:
             logger.info("%s %s", self._replica.name, what, extra=STATE_CHANGE)
         self._notify()
 
-    def _made(self, *, leads: bool) -> GroupRole:
+    def _build_role(self, *, leads: bool) -> GroupRole:
         replica = self._replica
         store = ReplicatedStore(replica, replica.store.path, self._config.limits, leads=leads, is_copy=self._is_copy)
         role = GroupRole(
@@ -190,7 +190,7 @@ class Roles:
         )
         if leads and self._is_copy:
             with store.transaction() as txn:
-                txn.after_commit(self._note_original)
+                txn.after_commit(self._record_store_identity)
         return role
 
     def _end(self, role: GroupRole) -> None:

@@ -50,7 +50,7 @@ MISDIRECTED = 421
 ORIGIN_HEADER = "X-Zonegw-Origin"
 # The pause between two attempts while the same gateway counts as the leader.
 _RETRY_S = 0.05
-_OF_CONNECTION = frozenset(
+_CONNECTION_HEADERS = frozenset(
     {
         "connection",
         "keep-alive",
@@ -64,7 +64,7 @@ _OF_CONNECTION = frozenset(
         "content-length",
     }
 )
-_NOT_FORWARDED = _OF_CONNECTION | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
+_NOT_FORWARDED = _CONNECTION_HEADERS | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
 # The client's write request for which the current task contacts the leader.
 _WRITE: ContextVar[web.Request | None] = ContextVar("write", default=None)
 
@@ -120,8 +120,8 @@ class Surface:
         body = declared_body(route.handler)
         return self._kind_of(route.method, route.path) if body is None else _IN_STEPS[body]
 
-    async def handle(self, role: Role, place: int, request: web.Request) -> web.StreamResponse:
-        handler: Handler = self.routes(role)[place].handler
+    async def handle(self, role: Role, index: int, request: web.Request) -> web.StreamResponse:
+        handler: Handler = self.routes(role)[index].handler
         return await handler(request)
 
 
@@ -151,9 +151,9 @@ class Router:
         leader.
         """
 
-        def serving(place: int, kind: Kind) -> Handler:
+        def serving(index: int, kind: Kind) -> Handler:
             async def serve(request: web.Request) -> web.StreamResponse:
-                response = await self._counted(self._serve(surface, place, kind, request))
+                response = await self._counted(self._serve(surface, index, kind, request))
                 if self._is_stopping and not response.prepared:  # else it has promised to keep the connection
                     response.force_close()
                 return response
@@ -161,25 +161,27 @@ class Router:
             return serve
 
         return [
-            web.RouteDef(route.method, route.path, serving(place, kind), route.kwargs)
-            for place, route, kind in self._classified(surface)
+            web.RouteDef(route.method, route.path, serving(index, kind), route.kwargs)
+            for index, route, kind in self._classified(surface)
         ]
 
     def forwarded_routes(self, surface: Surface) -> Routes:
         """Return the routes of `surface` for the internal API, at which the leader receives forwarded requests."""
 
-        def serving(place: int, kind: Kind) -> Handler:
-            return partial(self._serve_forwarded, surface, place, kind)
+        def serving(index: int, kind: Kind) -> Handler:
+            return partial(self._serve_forwarded, surface, index, kind)
 
         return [
-            web.RouteDef(route.method, route.path, serving(place, kind), route.kwargs | {"expect_handler": _not_yet})
-            for place, route, kind in self._classified(surface)
+            web.RouteDef(
+                route.method, route.path, serving(index, kind), route.kwargs | {"expect_handler": _defer_continue}
+            )
+            for index, route, kind in self._classified(surface)
             if kind not in (Kind.LOCAL, Kind.READ)
         ]
 
     def _classified(self, surface: Surface) -> list[tuple[int, web.RouteDef, Kind]]:
         routes = enumerate(surface.routes(self._roles.current))
-        return [(place, route, surface.kind_of(route)) for place, route in routes]
+        return [(index, route, surface.kind_of(route)) for index, route in routes]
 
     # Stopping.
 
@@ -204,23 +206,23 @@ class Router:
 
     # At the gateway that a request reaches first.
 
-    async def _serve(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
+    async def _serve(self, surface: Surface, index: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         if self._replica.lacks_majority and kind in (Kind.READ, Kind.WRITE) and self._prepares_backup(request):
             await self._await_majority()
         if kind is Kind.READ:
-            return await self._reads.serve(request, lambda role: surface.handle(role, place, request))
+            return await self._reads.serve(request, lambda role: surface.handle(role, index, request))
         if kind is Kind.LOCAL:
-            return await surface.handle(self._roles.current, place, request)
+            return await surface.handle(self._roles.current, index, request)
         _WRITE.set(request)
-        kind = await self._by_body(kind, request)
+        kind = await self._classify_by_body(kind, request)
         if kind is Kind.IMPORT and self._replica.lacks_majority:
             await self._replica.caught_up()  # refused as soon as any other write
         if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.all_take_steps():
-            return await self._run(surface, place, kind, request)
+            return await self._run(surface, index, kind, request)
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:
             await self._read_body(request)  # so that no slow client holds up a leadership transfer
-        here = partial(self._run, surface, place, kind, request)
+        here = partial(self._run, surface, index, kind, request)
 
         async def there(leader: str) -> web.StreamResponse:
             is_limited = has_data and not self._peers.takes_steps.get(leader)
@@ -232,7 +234,7 @@ class Router:
                 return await self.at_leader(here, there)
         return await self.at_leader(here, there, is_long=has_data or WAIT_S in request)
 
-    async def _by_body(self, kind: Kind, request: web.Request) -> Kind:
+    async def _classify_by_body(self, kind: Kind, request: web.Request) -> Kind:
         if kind is not Kind.UPLOAD_OR_WRITE:
             return kind
         if not await data_transfer.has_data(request, self._limits):
@@ -305,21 +307,25 @@ class Router:
         Raises OutcomeUnknown if the leader fails during a request that may have taken effect.
         """
         try:
-            answer = await self._peers.ask(leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s)
-        except PeerAway as away:
-            if away.is_unsent or method == "GET":
+            response = await self._peers.ask(
+                leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s
+            )
+        except PeerAway as error:
+            if error.is_unsent or method == "GET":
                 raise _Misdirected from None
-            text = "the leading gateway of this zone failed during the request, which may or may not have taken effect"
-            raise OutcomeUnknown(text, cause=away.cause) from None
-        if answer.status == MISDIRECTED:
+            message = (
+                "the leading gateway of this zone failed during the request, which may or may not have taken effect"
+            )
+            raise OutcomeUnknown(message, cause=error.cause) from None
+        if response.status == MISDIRECTED:
             raise _Misdirected
-        if (write := _WRITE.get()) is not None and REVISION in answer.headers:
-            write[LEADER_CURSOR] = answer.headers[REVISION]
-        return answer
+        if (write := _WRITE.get()) is not None and REVISION in response.headers:
+            write[LEADER_CURSOR] = response.headers[REVISION]
+        return response
 
     async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:
         origin = _Origin(request.get(IDENTITY), request_id(request), self._links.base(request), request.get(CALLER))
-        headers = [*_passed_on(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
+        headers = [*_headers_to_forward(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
         if self._has_key_manager and origin.identity is not None and (tokens := client_tokens(request)):
             headers += tokens.headers.items()  # the leader uses Barbican with the client's rights
         body: bytes | AsyncIterator[bytes] | None = None
@@ -329,24 +335,26 @@ class Router:
                 headers += [("Content-Length", str(request.content_length))]
         elif request.body_exists:
             body = await request.read()
-        answer = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)
-        note(request, forwarded_to=leader, reason=message_in(answer.body) if answer.status >= 400 else None)
-        kept = [(name, value) for name, value in answer.headers.items() if name.lower() not in _OF_CONNECTION]
-        return web.Response(status=answer.status, body=answer.body or None, headers=kept)
+        response = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)
+        note(request, forwarded_to=leader, reason=message_in(response.body) if response.status >= 400 else None)
+        response_headers = [
+            (name, value) for name, value in response.headers.items() if name.lower() not in _CONNECTION_HEADERS
+        ]
+        return web.Response(status=response.status, body=response.body or None, headers=response_headers)
 
     # At the leader.
 
-    async def _run(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
+    async def _run(self, surface: Surface, index: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         is_upload = kind is Kind.UPLOAD and request.body_exists
         if kind is not Kind.WRITE and (not is_upload or self._peers.all_take_steps()):
-            return await surface.handle(self._roles.current, place, request)
+            return await surface.handle(self._roles.current, index, request)
         is_long = is_upload or WAIT_S in request
-        return await self._roles.write(lambda role: surface.handle(role, place, request), is_long=is_long)
+        return await self._roles.write(lambda role: surface.handle(role, index, request), is_long=is_long)
 
     async def _serve_forwarded(
-        self, surface: Surface, place: int, kind: Kind, request: web.Request
+        self, surface: Surface, index: int, kind: Kind, request: web.Request
     ) -> web.StreamResponse:
-        _adopt(request)
+        _restore_origin(request)
         has_data = kind in (Kind.UPLOAD, Kind.UPLOAD_OR_WRITE) and request.body_exists
         if not has_data:
             await self._read_body(request)
@@ -358,7 +366,7 @@ class Router:
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         try:
-            return await self._counted(self._run(surface, place, await self._by_body(kind, request), request))
+            return await self._counted(self._run(surface, index, await self._classify_by_body(kind, request), request))
         except NotLeader:
             if kind is not Kind.CONTROL:  # control requests are safe to repeat
                 raise
@@ -381,11 +389,11 @@ def misdirected(request: web.Request) -> web.Response:
     return response
 
 
-async def _not_yet(_request: web.Request) -> None:
+async def _defer_continue(_request: web.Request) -> None:
     """Suppress aiohttp's automatic "100 Continue". It is sent later, once this gateway has accepted the request."""
 
 
-def _passed_on(request: web.Request) -> list[tuple[str, str]]:
+def _headers_to_forward(request: web.Request) -> list[tuple[str, str]]:
     """Return the request's headers to forward to the leader. Raises BadRequest for image metadata that are not
     UTF-8.
     """
@@ -400,7 +408,7 @@ def _passed_on(request: web.Request) -> list[tuple[str, str]]:
     return headers
 
 
-def _adopt(request: web.Request) -> None:
+def _restore_origin(request: web.Request) -> None:
     origin = msgspec.msgpack.decode(b64decode(request.headers[ORIGIN_HEADER]), type=_Origin)
     request[BASE_URL] = origin.base_url
     note(request, request_id=origin.request_id)

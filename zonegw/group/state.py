@@ -90,9 +90,11 @@ def applied_index(view: View) -> int:
     return read_head(view).applied
 
 
-def _check_format(found: int) -> None:
-    if found > FORMAT:
-        raise UnknownLevel(f"the group's database has format {found}, this release reads {FORMAT}: run a newer one")
+def _check_format(stored_format: int) -> None:
+    if stored_format > FORMAT:
+        raise UnknownLevel(
+            f"the group's database has format {stored_format}, this release reads {FORMAT}: run a newer one"
+        )
 
 
 def sealed(key: bytes, value: bytes) -> bytes:

@@ -20,7 +20,7 @@ from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 
 STATUS_PATH = "/status"
-_ASK_EVERY_S = 0.5
+_REFRESH_EVERY_S = 0.5
 # How long a leader's report stays valid: long enough to bridge a change of leader.
 _VALID_S = 3.0
 
@@ -66,13 +66,13 @@ class LeaderReports:
         self._replica = replica
         self._peers = peers
         self._document: dict[str, Any] | None = None
-        self._asked_at = 0.0
+        self._requested_at = 0.0
         self._complete_to: float | None = None
 
     @property
     def document(self) -> dict[str, Any] | None:
         """The leader's latest status document, or None if it is missing or older than _VALID_S."""
-        return self._document if age_now() - self._asked_at < _VALID_S else None
+        return self._document if age_now() - self._requested_at < _VALID_S else None
 
     @property
     def state(self) -> str:
@@ -86,26 +86,26 @@ class LeaderReports:
         """
         return None if self._complete_to is None else age_now() - self._complete_to
 
-    def note(self, document: dict[str, Any], asked_at: float) -> None:
+    def note(self, document: dict[str, Any], requested_at: float) -> None:
         self._document = document
-        self._asked_at = asked_at
+        self._requested_at = requested_at
         if document["staleness_s"] is not None:
-            complete_to = asked_at - document["staleness_s"]
+            complete_to = requested_at - document["staleness_s"]
             self._complete_to = max(complete_to, self._complete_to or complete_to)
 
     async def ask(self) -> None:
         """Fetch and cache the leader's status document, if another gateway leads and responds."""
         leader = self._replica.raft.leader
-        asked_at = age_now()
+        requested_at = age_now()
         if leader is None or leader not in self._peers.linked():
             return
         with suppress(PeerAway):
-            answer = await self._peers.ask(leader, "GET", STATUS_PATH, max_s=_VALID_S)
-            if answer.status != 200:
+            response = await self._peers.ask(leader, "GET", STATUS_PATH, max_s=_VALID_S)
+            if response.status != 200:
                 return
-            document = orjson.loads(answer.body)
+            document = orjson.loads(response.body)
             if document["group"]["leads"]:
-                self.note(document, asked_at)
+                self.note(document, requested_at)
 
 
 class GroupStatus:
@@ -128,12 +128,12 @@ class GroupStatus:
         """Periodically refresh the cached status document of the leader. Runs until cancelled."""
         while True:
             await self.refresh()
-            await asyncio.sleep(_ASK_EVERY_S)
+            await asyncio.sleep(_REFRESH_EVERY_S)
 
     async def refresh(self) -> None:
         if self._roles.current.leads:
-            asked_at = age_now()
-            self._reports.note(self.document(), asked_at)
+            requested_at = age_now()
+            self._reports.note(self.document(), requested_at)
         else:
             await self._reports.ask()
 
@@ -192,21 +192,25 @@ class GroupStatus:
         tokens = b""
         with suppress(OSError):
             tokens = b"" if file is None else file.read_bytes()
-        kinds = sorted((one.name, one.zone or "", type(one).__name__, getattr(one, "shared", False)) for one in stores)
-        kinds += sorted((one.name, "", "deduplicate", True) for one in stores if getattr(one, "deduplicate", False))
-        found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
+        kinds = sorted(
+            (store.name, store.zone or "", type(store).__name__, getattr(store, "shared", False)) for store in stores
+        )
+        kinds += sorted(
+            (store.name, "", "deduplicate", True) for store in stores if getattr(store, "deduplicate", False)
+        )
+        contents = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
         steps = self._config.imports
         events = self._config.notifications
         # Only if they are used: an earlier release has neither.
         if steps.unpack or steps.convert_to or steps.inject:
             import_settings = steps.unpack, steps.convert_to, sorted(steps.inject.items())
-            found["the steps of [import]"] = repr(import_settings).encode()
+            contents["the steps of [import]"] = repr(import_settings).encode()
         if events is not None:
             event_settings = events.exchange, sorted(events.topics), sorted(events.disabled)
-            found["the [notifications]"] = repr(event_settings).encode()
+            contents["the [notifications]"] = repr(event_settings).encode()
         if (key_manager := self._config.key_manager) is not None:
-            found["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
-        return {what: sha256(content).hexdigest() for what, content in found.items()}
+            contents["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
+        return {name: sha256(content).hexdigest() for name, content in contents.items()}
 
     def document(self) -> dict[str, Any]:
         role = self._roles.current

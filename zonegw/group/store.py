@@ -32,7 +32,7 @@ COMMITS_UNDER_WAY_MAX = 2
 # Rows in memory above which long work, such as the changefeed, waits for its commits.
 PENDING_ROWS_MAX = 20_000
 
-_PLACES = {table: place for place, table in enumerate(TABLES)}
+_TABLE_INDEXES = {table: index for index, table in enumerate(TABLES)}
 _ENDS = {table: bytes((code[0] + 1,)) for table, code in CODES.items()}
 
 Tables = dict[str, dict[bytes, bytes | None]]
@@ -102,7 +102,7 @@ class Rows(Txn):
             yield coded[1:], self._value(table, coded, row)
 
     def count(self, table: str) -> int:
-        return state.read_head(self._log.view()).counts[_PLACES[table]]
+        return state.read_head(self._log.view()).counts[_TABLE_INDEXES[table]]
 
 
 class _Pending(Rows):
@@ -137,14 +137,14 @@ class _Pending(Rows):
         if not 0 < len(key) <= state.KEY_BYTES_MAX:
             raise lmdb.BadValsizeError(f"a key of {len(key)} bytes")
         if self.get(table, key) is None:
-            self._counts[_PLACES[table]] += 1
+            self._counts[_TABLE_INDEXES[table]] += 1
         self._written(table)[key] = bytes(value)
 
     def delete(self, table: str, key: bytes) -> bool:
         if self.get(table, key) is None:
             return False
         self._written(table)[key] = None
-        self._counts[_PLACES[table]] -= 1
+        self._counts[_TABLE_INDEXES[table]] -= 1
         return True
 
     def _written(self, table: str) -> dict[bytes, bytes | None]:
@@ -170,7 +170,7 @@ class _Pending(Rows):
                 yield key, value
 
     def count(self, table: str) -> int:
-        return self._counts[_PLACES[table]]
+        return self._counts[_TABLE_INDEXES[table]]
 
 
 @dataclass(slots=True)
@@ -306,10 +306,10 @@ class ReplicatedStore(Store):
         commit = self._open
         self._open = None
         commit.began = now()
-        name = random.randbytes(8)
+        commit_id = random.randbytes(8)
         self._under_way.appendleft(commit)
-        *parts, last = state.entries(self._base, name, commit.tables, self._counts)
-        self._base = name
+        *parts, last = state.entries(self._base, commit_id, commit.tables, self._counts)
+        self._base = commit_id
         for part in parts:
             self._log.append(part, lambda _changes: None)
         self._log.append(last, lambda changes: self._applied(commit, is_skipped=changes is None))

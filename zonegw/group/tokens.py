@@ -16,7 +16,7 @@ from zonegw.records import SeenToken
 
 # Changes that wait for a leader. Above it new tokens are only remembered in this gateway's memory.
 WAITING_MAX = 4096
-_AT_ONCE = 64
+_BATCH_MAX = 64
 _RETRY_S = 0.5
 
 
@@ -43,8 +43,8 @@ class GroupTokens:
         """Return at once: unlike a single gateway's token cache, this cache never waits for a commit."""
 
     def get(self, key: bytes) -> SeenToken | None:
-        found: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
-        return found
+        token: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
+        return token
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
         if len(self._waiting) < WAITING_MAX:
@@ -62,7 +62,7 @@ class GroupTokens:
         """Send the buffered token changes to the leader in batches, retrying after failures. Runs until cancelled."""
         while True:
             self._changed.clear()
-            changes = list(islice(self._waiting.values(), _AT_ONCE))
+            changes = list(islice(self._waiting.values(), _BATCH_MAX))
             if not changes:
                 await self._changed.wait()
                 continue

@@ -99,7 +99,7 @@ class Batches:
         if registered is None or registered["home_zone"] != self._zone:
             return False  # each client of another zone's image gets a decision of its own
         # An older base means that another client has changed the same attribute, which a predecessor may override.
-        return self._final(txn, session, write).get("base_version") in (None, registered["version"])
+        return self._final_command(txn, session, write).get("base_version") in (None, registered["version"])
 
     def _is_far_from_create(self, txn: Txn, write: PendingWrite) -> bool:
         """Return whether the write is more than a session window after its image's pending create.
@@ -113,8 +113,8 @@ class Batches:
         """Assign session sequences and payloads to the batch's writes. They may be sent once this is durable."""
         with self._store.transaction() as txn, queue_shares.summed(txn) as count:
             for write in batch.writes:
-                self._number(txn, write)
-                command = self._final(txn, session, write)
+                self._assign_number(txn, write)
+                command = self._final_command(txn, session, write)
                 if predecessors := batch.predecessors.get(write.position):
                     _name_predecessors(write, command, predecessors)
                 # The session names the gateway, which may have got another name since.
@@ -128,9 +128,9 @@ class Batches:
         write = PendingWrite(**row)
         read = self._store.read()
         if write.sequence is None:
-            pack(self._final(read, self._queue.session(read) or Session("", 0), write))
+            pack(self._final_command(read, self._queue.session(read) or Session("", 0), write))
 
-    def _number(self, txn: Txn, write: PendingWrite) -> None:
+    def _assign_number(self, txn: Txn, write: PendingWrite) -> None:
         """Give a number to an image that was created while the zone had none. It identifies the image from now on."""
         command = write.command
         if command["op"] == "create_image" and command.get("number") is None and not write.reoffered:
@@ -139,7 +139,7 @@ class Batches:
                 write.command = command | {"number": number}
                 self._catalogue.number_create(txn, write.uuid, number)
 
-    def _final(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
+    def _final_command(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
         """Return the write's command as it will be sent, with the safest reference to its image and a current base
         version.
         """

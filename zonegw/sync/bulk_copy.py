@@ -77,11 +77,11 @@ class _Progress(msgspec.Struct):
 
 def document(txn: Txn) -> dict[str, Any] | None:
     """Return the bulk copy's progress for the status, or None without a copy. Fetching and writing count 50 % each."""
-    if (at := _Progress.read(txn)) is None:
+    if (progress := _Progress.read(txn)) is None:
         return None
-    fetched = 1 if at.after is None else min(1, at.fetched / max(1, at.images))
-    percent = int(50 * (fetched + at.written_bytes / max(1, at.spooled_bytes)))
-    return {"images": at.images, "fetched": at.fetched, "percent": percent}
+    fetched = 1 if progress.after is None else min(1, progress.fetched / max(1, progress.images))
+    percent = int(50 * (fetched + progress.written_bytes / max(1, progress.spooled_bytes)))
+    return {"images": progress.images, "fetched": progress.fetched, "percent": percent}
 
 
 def end(txn: Txn) -> None:
@@ -93,15 +93,15 @@ def end(txn: Txn) -> None:
 
 async def batches(reads: BulkReads, on_failure: OnFailure, after: int, since: int = 0) -> AsyncGenerator[Batch]:
     """Yield the registry's images after the image number `after` in batches, prefetching the next batch."""
-    coming = asyncio.create_task(reads.batch(after, since, on_failure))
+    next_batch = asyncio.create_task(reads.batch(after, since, on_failure))
     try:
-        while (batch := await coming).next is not None:
-            coming = asyncio.create_task(reads.batch(batch.next, since, on_failure))
+        while (batch := await next_batch).next is not None:
+            next_batch = asyncio.create_task(reads.batch(batch.next, since, on_failure))
             yield batch
         yield batch
     finally:
-        coming.cancel()
-        await asyncio.gather(coming, return_exceptions=True)
+        next_batch.cancel()
+        await asyncio.gather(next_batch, return_exceptions=True)
 
 
 class _Outdated(Exception):
@@ -186,13 +186,13 @@ class BulkCopy:
     async def _fetch(self, progress: _Progress, after: int) -> None:
         run: tuple[list[bytes], ...] = [], [], []
         size = 0
-        async with aclosing(batches(self._reads, self._on_failure, after)) as coming:
-            async for batch in coming:
+        async with aclosing(batches(self._reads, self._on_failure, after)) as incoming:
+            async for batch in incoming:
                 if batch.start[0] != progress.start[0]:
                     raise _Outdated("the registry has begun a new epoch")
                 for first in range(0, len(batch.images), STEP_IMAGES):
-                    made = self._records(batch.images[first : first + STEP_IMAGES], progress)
-                    for records, more in zip(run, made, strict=True):
+                    new_records = self._records(batch.images[first : first + STEP_IMAGES], progress)
+                    for records, more in zip(run, new_records, strict=True):
                         records.extend(sorted(more))  # shortens the run's sort, which holds the interpreter
                         size += sum(map(len, more))
                     await asyncio.sleep(0)
@@ -222,7 +222,7 @@ class BulkCopy:
                 self._intake.images([image], progress.start[1])  # quarantines it
                 continue
             key = bytes.fromhex(image["uuid"].replace("-", ""))
-            is_here = zone in replicas.of(image) or zone in [at["zone"] for at in image["locations"]]
+            is_here = zone in replicas.of(image) or zone in [location["zone"] for location in image["locations"]]
             entries += listing.keys(image, zone=zone)
             numbers.append(u64(image["number"] or 0) + key)
             rows.append(_HEAD.pack(key, image["number"], is_here, usage.packed_share(image)) + row_start + encoded)
@@ -303,14 +303,14 @@ class BulkCopy:
             while rows := list(islice(self._store.read().scan(table, after), STEP_ROWS)):
                 with self._store.transaction() as txn:
                     for entry, value in rows:
-                        if not self._belongs(txn, entry, value or entry[-16:], is_untouched=is_untouched):
+                        if not self._is_entry_valid(txn, entry, value or entry[-16:], is_untouched=is_untouched):
                             txn.delete(table, entry)
                 after = rows[-1][0] + b"\x00"
                 await self._store.pause()
         with self._store.transaction() as txn:
             end(txn)
 
-    def _belongs(self, txn: Txn, entry: bytes, key: bytes, *, is_untouched: bool) -> bool:
+    def _is_entry_valid(self, txn: Txn, entry: bytes, key: bytes, *, is_untouched: bool) -> bool:
         if txn.get("overlay", key) is None and is_untouched:
             return txn.get("catalogue", key) is not None
         if (image := self._catalogue.get(txn, uuid_text(key))) is None:

@@ -81,15 +81,17 @@ class BulkReads:
         query = query_of({"after": after, "since": since})
 
         def request(headers: dict[str, str]) -> Awaitable[Any]:
-            return self._ask(Attempt("GET", f"{wire.PREFIX}/copy", query, None, self._client.headers | headers))
+            return self._request_from_nearest(
+                Attempt("GET", f"{wire.PREFIX}/copy", query, None, self._client.headers | headers)
+            )
 
-        answer, took_s = await self._read_page(request, self._batch_size, on_failure)
+        response, took_s = await self._read_page(request, self._batch_size, on_failure)
         try:
-            unpacked = compression.decompress(answer["images"], _BATCH_MAX_BYTES)
+            unpacked = compression.decompress(response["images"], _BATCH_MAX_BYTES)
             images = msgspec.msgpack.decode(unpacked, type=list[msgspec.Raw])
-            self._batch_size.record_success(len(images) + len(answer["unchanged"]), took_s)
-            start = wire.parse_cursor(answer["start"])
-            return Batch(images, answer["unchanged"], answer["next"], (start.epoch, start.revision))
+            self._batch_size.record_success(len(images) + len(response["unchanged"]), took_s)
+            start = wire.parse_cursor(response["start"])
+            return Batch(images, response["unchanged"], response["next"], (start.epoch, start.revision))
         except (msgspec.DecodeError, LookupError, TypeError, ValueError) as error:
             raise AnswerUnreadable(f"a batch of images from the registry can't be read: {error}") from error
 
@@ -116,10 +118,10 @@ class BulkReads:
         """Fetch the owner of the image with this UUID or number; None if the image has no owner or doesn't exist."""
         with self._translated():
             try:
-                found = await self._client.request("GET", f"images/{image}".lower(), near=True)
+                response = await self._client.request("GET", f"images/{image}".lower(), near=True)
             except (errors.ImageNotFound, errors.ImageDeleted, errors.BadRequest):
                 return None
-        owner: str | None = found["image"]["owner"]
+        owner: str | None = response["image"]["owner"]
         return owner
 
     async def _read_page(
@@ -142,7 +144,7 @@ class BulkReads:
         round_trip_s = endpoint.rtt_s or inf
         return round_trip_s / 2 if endpoint is self._source else round_trip_s
 
-    async def _ask(self, attempt: Attempt) -> Any:
+    async def _request_from_nearest(self, attempt: Attempt) -> Any:
         """Send the request to one registry peer after another, nearest first, and return the first successful response.
 
         The preferred peer, usually the leader, and peers that have recently failed come last.

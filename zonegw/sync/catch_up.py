@@ -46,19 +46,19 @@ class CatchUp:
         start = None
         after = 0
         try:
-            async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as coming:
-                async for batch in coming:
+            async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as batches:
+                async for batch in batches:
                     if batch.start[0] != position[0] or batch.start < position:
                         return None
-                    await self._take(batch, after)
+                    await self._apply_batch(batch, after)
                     start = start or batch.start
                     after = batch.next or 0
         except NoBulkReads:
             return None
-        await self._ask_for_overlaid()
+        await self._check_overlaid_images()
         return start
 
-    async def _take(self, batch: Batch, after: int) -> None:
+    async def _apply_batch(self, batch: Batch, after: int) -> None:
         live = set(map(u64, batch.unchanged))
         for first in range(0, len(batch.images), bulk_copy.STEP_IMAGES):
             images = [unpack(bytes(image)) for image in batch.images[first : first + bulk_copy.STEP_IMAGES]]
@@ -72,7 +72,7 @@ class CatchUp:
             start = rows[-1][0] + b"\x00"
             await self._store.pause()
 
-    async def _ask_for_overlaid(self) -> None:
+    async def _check_overlaid_images(self) -> None:
         """Drop the images with an overlay row that the registry no longer reports as live.
 
         They need their own check, because an image that a pending write hides is missing from the table `numbers`.

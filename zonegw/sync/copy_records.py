@@ -7,7 +7,7 @@ from raftreg.service import recovery_points
 from zonegw.database import replicas
 from zonegw.records import Attributes, CopyRef, CopyStanding, Image
 
-_OF_RECORD = (
+_RECORD_FIELDS = (
     *Attributes.__annotations__,
     "status",
     "size",
@@ -30,7 +30,7 @@ def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
     copy = {name: fields[name] for name in ("number", "listed_in", "backup_of", "ownerless") if name in fields}
     if zone in replicas.of(image):
         copy["replica"] = {"origin": recovery_points.origin(image), "keep_s": replicas.keep_s(image, zone)}
-    record = {name: fields[name] for name in _OF_RECORD} | {"uuid": image.get("spelling", image["uuid"])}
+    record = {name: fields[name] for name in _RECORD_FIELDS} | {"uuid": image.get("spelling", image["uuid"])}
     return copy | {"image": record, "home": replicas.creator(image), "deleted": is_deleted}
 
 

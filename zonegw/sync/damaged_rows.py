@@ -41,9 +41,9 @@ class DamagedRows:
         self._store = store
         self._quarantine = quarantine
         self._fetch = fetch
-        store.on_damage(self._found)
+        store.on_damage(self._schedule_removal)
 
-    def _found(self, row: DamagedRow) -> None:
+    def _schedule_removal(self, row: DamagedRow) -> None:
         with suppress(RuntimeError):  # no event loop
             # After the reader's transaction.
             asyncio.get_running_loop().call_soon(self._store.when_ready, partial(self.set_aside, row))
@@ -62,7 +62,7 @@ class DamagedRows:
                 registered = self._catalogue.intact_copy(txn, row.key)
                 self._catalogue.drop_damaged(txn, row.table, row.key)
                 if row.table == "overlay":
-                    self._show_own_writes(txn, str(UUID(bytes=row.key)), registered)
+                    self._rebuild_overlay(txn, str(UUID(bytes=row.key)), registered)
                 self._quarantine.put(txn, REGISTRY, row.key, None, row)
             elif row.table == "usage":
                 logger.error("%s: the quota of one project is not exact until its images are counted again", row)
@@ -74,7 +74,7 @@ class DamagedRows:
             self._fetch()
         return True
 
-    def _show_own_writes(self, txn: Txn, uuid: str, registered: Image | None) -> None:
+    def _rebuild_overlay(self, txn: Txn, uuid: str, registered: Image | None) -> None:
         """Rebuild the image's overlay from its pending and parked writes, which may have deleted it or made it
         private.
         """

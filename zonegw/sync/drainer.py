@@ -62,7 +62,7 @@ from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
 # The codes with which a restored registry refuses a copy that arrives before its image or rule, or after the delete.
-_OF_LOST_IMAGES = ("image_not_found", "image_mismatch", "image_deleted", "home_zone_away")
+_LOST_IMAGE_CODES = ("image_not_found", "image_mismatch", "image_deleted", "home_zone_away")
 
 
 class Link(Protocol):
@@ -155,7 +155,7 @@ class Drainer:
         """
         read = self._store.read()
         if (row := self._queue.parked_at(read, position)) is not None:
-            raise _refusal(row["reason"])
+            raise _client_error(row["reason"])
         if self._queue.get(read, position) is None:
             return None
         if (first := self._verdicts.get(position)) is not None:  # a gateway of the group has repeated its step
@@ -190,7 +190,7 @@ class Drainer:
         """Drain the queue whenever it has writes, with backoff after failures. Runs until cancelled."""
         backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
         while True:
-            await self._gather()
+            await self._wait_for_round()
             self._wake.clear()
             try:
                 has_sent = await self._step()
@@ -213,7 +213,7 @@ class Drainer:
                 if not concerns_record(error) or not self._quarantine.sweep("queue", self._batches.check_sendable):
                     raise
 
-    async def _gather(self) -> None:
+    async def _wait_for_round(self) -> None:
         """Delay new writes until the next round of sending is due, so that they share batches (see ROUND_S).
 
         There is no delay while writes of the current round are pending, or a client waits for the registry.
@@ -268,15 +268,15 @@ class Drainer:
             await self._send(session)
             has_sent = bool(self._in_flight.batches)
             while self._in_flight.batches:
-                await self._take_answer(session)
+                await self._process_response(session)
                 if self._in_flight.batches:
-                    await self._go_on(session)
+                    await self._refill_pipeline(session)
         finally:
             self._in_flight.abandon()
         self._prune()  # last, so that it shares the commit of the results, and its failure keeps no write back
         return has_sent
 
-    async def _go_on(self, session: Session) -> None:
+    async def _refill_pipeline(self, session: Session) -> None:
         """Keep the pipeline going between two responses: prune, park, refill the ID pool, and send more batches."""
         self.last_error = None
         self._prune()
@@ -288,7 +288,7 @@ class Drainer:
     async def _park(self) -> None:
         """Run the outstanding parking jobs, and notify the clients that wait for the parked writes."""
         while (parked := self._sessions.parking.step()) is not None:
-            self._answer_parked(parked)
+            self._notify_parked(parked)
             await self._store.durable()
 
     def _lose_session(self, reason: str) -> None:
@@ -314,7 +314,7 @@ class Drainer:
             return batch
         if batch.writes[0].sequence is None:
             if parked := self._sessions.parking.follow_creates(batch.writes):
-                self._answer_parked(parked)
+                self._notify_parked(parked)
                 return await self._next_batch(session)
             self._batches.mark_sent(session, batch)
         await self._store.durable()
@@ -330,7 +330,7 @@ class Drainer:
             return False
         return not (write.position in self._verdicts or command.get("late_hashes") or _only_adds_copy(write))
 
-    async def _take_answer(self, session: Session) -> None:
+    async def _process_response(self, session: Session) -> None:
         """Wait for the response to the oldest batch in flight, and apply it."""
         batch = self._in_flight.batches[0]
         writes = batch.writes
@@ -347,9 +347,9 @@ class Drainer:
             if len(writes) > 1 or batch.is_ahead:  # find the write that is at fault
                 await self._send_alone(session, writes[:1])
             else:
-                await self._set_aside(session, writes[0], problem)
+                await self._park_malformed(session, writes[0], problem)
         else:
-            if batch.is_ahead and _came_early(results):
+            if batch.is_ahead and _arrived_out_of_order(results):
                 self._in_flight.abandon()
             else:
                 await self._settle(session, writes, results)
@@ -358,9 +358,9 @@ class Drainer:
         self._in_flight.abandon()
         await self._store.durable()
         self._in_flight.add(self._link.session_operations, session.uuid, Batch(writes))
-        await self._take_answer(session)
+        await self._process_response(session)
 
-    async def _set_aside(
+    async def _park_malformed(
         self, session: Session, write: PendingWrite, problem: RegistryRefused | AnswerUnreadable
     ) -> None:
         """Park a write that the registry rejects as malformed, or whose responses can't be parsed.
@@ -383,14 +383,14 @@ class Drainer:
             reason = {"code": problem.code, "message": problem.message}
         park = parking.refuse if applied else parking.retract
         with self._store.transaction() as txn:
-            _, *followers = park(txn, session, write, reason)
+            _, *dependents = park(txn, session, write, reason)
         _log_parked(write, reason)
         self._metrics.drained.labels("refused").inc()
         if applied:
-            self._answer_parked([write])
+            self._notify_parked([write])
         else:
-            self._answer(write, _refusal(reason))
-        self._answer_parked(followers)
+            self._notify_client(write, _client_error(reason))
+        self._notify_parked(dependents)
 
     def _count_unreadable(self, write: PendingWrite, problem: Exception) -> None:
         """Count an unparsable response to the write. Below `unreadable_answers_max`, raise RegistryAway to have it
@@ -418,17 +418,17 @@ class Drainer:
             applied = []
             if not is_result:
                 got = f"{len(results)} of {len(batch)} results" if result is None else f"the result {result!r:.200}"
-                await self._set_aside(session, write, AnswerUnreadable(f"the registry sent {got}"))
+                await self._park_malformed(session, write, AnswerUnreadable(f"the registry sent {got}"))
                 return
             if "error" in result:
-                self._check_outer(result["error"])
+                self._raise_session_error(result["error"])
             error = cast("Refused", result["ok"]["result"])["error"]
             with self._store.transaction() as txn:
-                followers = self._refused(txn, session, write, error)
+                dependents = self._handle_refusal(txn, session, write, error)
             if error["code"] == PREDECESSOR_REFUSED:
-                self._answer_parked([write])
-            self._answer(write, None if followers is None else _refusal(error))
-            self._answer_parked(followers or [])
+                self._notify_parked([write])
+            self._notify_client(write, None if dependents is None else _client_error(error))
+            self._notify_parked(dependents or [])
             await self._pauses.pause()
         await self._acknowledge(session, applied)
 
@@ -437,30 +437,30 @@ class Drainer:
         for first in range(0, len(applied), rows):
             if first:
                 await self._pauses.pause()
-            some = applied[first : first + rows]
+            chunk = applied[first : first + rows]
             before = (session.acked_sequence, session.acked_hash)
             try:
                 with self._store.transaction() as txn:
-                    self._acked(txn, session, some, self._own)
+                    self._record_acks(txn, session, chunk, self._own)
             except Exception as error:
                 if not concerns_record(error):
                     raise
                 session.acked_sequence, session.acked_hash = before
-                for one in some:  # the feed delivers their images, and quarantines the faulty image
+                for write_and_result in chunk:  # the feed delivers their images, and quarantines the faulty image
                     with self._store.transaction() as txn:
-                        self._acked(txn, session, [one])
-            for write, _ in some:
-                self._answer(write, None)
+                        self._record_acks(txn, session, [write_and_result])
+            for write, _ in chunk:
+                self._notify_client(write, None)
 
     @staticmethod
-    def _check_outer(error: Refusal) -> NoReturn:
+    def _raise_session_error(error: Refusal) -> NoReturn:
         if error["code"] in LOST:
             raise SessionLost(f"{error['code']}: {error['message']}")
         if error["code"] == "sequence_gap":
             raise RegistryAway(f"sequence_gap: {error['message']}")
         raise RegistryRefused(error["code"], error["message"])
 
-    def _acked(
+    def _record_acks(
         self, txn: Txn, session: Session, applied: list[tuple[PendingWrite, Applied]], own: OwnChanges | None = None
     ) -> None:
         self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
@@ -481,7 +481,9 @@ class Drainer:
                     self._data.own_delete_done(txn, deleted)
         self._acks.inc(len(applied))
 
-    def _refused(self, txn: Txn, session: Session, write: PendingWrite, error: Refusal) -> list[PendingWrite] | None:
+    def _handle_refusal(
+        self, txn: Txn, session: Session, write: PendingWrite, error: Refusal
+    ) -> list[PendingWrite] | None:
         """Park or drop a write that the registry refused, and return the dependent writes that were parked with it.
 
         Returns None if the refusal shows that the write has already taken effect.
@@ -491,7 +493,7 @@ class Drainer:
             self._queue.refuse(txn, session, write)
             self._catalogue.delete_was_done(txn, write.uuid, write.position, error.get("revision"))
             return None
-        if (ours := self._very_image(txn, write, error)) is not None:
+        if (ours := self._image_created_by(txn, write, error)) is not None:
             ok: Applied = {
                 "number": ours["number"],
                 "uuid": ours["uuid"],
@@ -499,7 +501,7 @@ class Drainer:
                 "version": 1,
                 "image": ours,
             }
-            self._acked(txn, session, [(write, ok)])
+            self._record_acks(txn, session, [(write, ok)])
             return None
         number = error.get("number")
         if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
@@ -514,7 +516,7 @@ class Drainer:
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # Drop the write only if its client still waits: after a timeout, the client was promised that it would be
         # parked.
-        elif waiting is not None and not waiting.done() and not self._has_followers(txn, write):
+        elif waiting is not None and not waiting.done() and not self._has_dependents(txn, write):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
             if write.command["op"] == "create_image":
@@ -533,11 +535,11 @@ class Drainer:
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
         """Return whether the refused write only adds a copy that the ledger takes over, to register it again later."""
         command = write.command
-        if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _OF_LOST_IMAGES:
+        if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _LOST_IMAGE_CODES:
             return False
         return self._data.copy_refused(txn, write.uuid, command["add_locations"])
 
-    def _very_image(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
+    def _image_created_by(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
         """Return the registered image if a create was refused with `uuid_taken` because that same create had produced
         it.
 
@@ -548,7 +550,7 @@ class Drainer:
             return None
         return registered if overlay.same_create(overlay.initial(write.command), registered) else None
 
-    def _has_followers(self, txn: Txn, write: PendingWrite) -> bool:
+    def _has_dependents(self, txn: Txn, write: PendingWrite) -> bool:
         """Return whether later writes depend on `write`: they need the image that it creates, or were sent as its
         dependents.
         """
@@ -556,7 +558,7 @@ class Drainer:
             return bool(self._catalogue.pending_positions(txn, write.uuid, write.position, 1))
         return has_sent_dependent(txn, self._queue, self._catalogue, write)
 
-    def _answer(self, write: PendingWrite, refusal: GatewayError | None) -> None:
+    def _notify_client(self, write: PendingWrite, refusal: GatewayError | None) -> None:
         """Pass success, or the error `refusal`, to the client that waits for this write, if there is one."""
         future = self._verdicts.get(write.position)
         if future is None or future.done():
@@ -566,10 +568,10 @@ class Drainer:
         else:
             future.set_exception(refusal)
 
-    def _answer_parked(self, parked: list[PendingWrite]) -> None:
+    def _notify_parked(self, parked: list[PendingWrite]) -> None:
         for write in parked:
             message = f"the write is parked as position {write.position}: an operator retries or discards it"
-            self._answer(write, OutcomeUnknown(message))
+            self._notify_client(write, OutcomeUnknown(message))
 
     def _prune(self) -> None:
         """Delete drained writes after their retention time, or earlier if the metadata quota is nearly used up."""
@@ -599,7 +601,7 @@ def _ack(ok: Applied) -> Ack:
     return ack | {"rotated": True} if ok.get("rotated") else ack
 
 
-def _came_early(results: list[OperationResult]) -> bool:
+def _arrived_out_of_order(results: list[OperationResult]) -> bool:
     """Return whether the registry rejected a batch with `sequence_gap`, because it overtook the previous batch."""
     if not results:
         return False
@@ -607,7 +609,7 @@ def _came_early(results: list[OperationResult]) -> bool:
     return registry_images.is_result(first) and "error" in first and first["error"]["code"] == "sequence_gap"
 
 
-def _refusal(error: Refusal) -> GatewayError:
+def _client_error(error: Refusal) -> GatewayError:
     """Convert the registry's refusal into the error that the client gets."""
     code = error["code"]
     message = error["message"]

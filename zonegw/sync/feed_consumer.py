@@ -99,9 +99,9 @@ class FeedConsumer:
         self._moved = asyncio.Event()
         self._backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
         self._idle: IdleTimeout | None = None  # the timeout for the next message, once the feed has caught up
-        self._heard = asyncio.Event()
+        self._heartbeat_arrived = asyncio.Event()
         source.on_position(self._confirm)
-        source.on_position(lambda _position, _age_s: self._heard.set())
+        source.on_position(lambda _position, _age_s: self._heartbeat_arrived.set())
         learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
@@ -143,10 +143,10 @@ class FeedConsumer:
     async def confirmed(self) -> None:
         """Wait until the catalogue contains everything that the registry had at the time of this call. Raises Degraded
         after `feed_silence_max_s`."""
-        asked = self._clock()
+        called_at = self._clock()
         try:
             async with asyncio.timeout(self._silence_max_s()):
-                while self._state.complete_to is None or self._state.complete_to < asked:
+                while self._state.complete_to is None or self._state.complete_to < called_at:
                     await self._moved.wait()
         except TimeoutError:
             raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
@@ -210,14 +210,14 @@ class FeedConsumer:
     async def _make_complete(self) -> None:
         """Bring the catalogue to a position from which the changefeed continues."""
         if start := await self._copy.complete(self._is_copy_wanted):
-            await self._enter(start, {})
+            await self._finish_resync(start, {})
         while self._has_lost:
             await self._fetch_lost()
         if self._has_gap:
             is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
             start = await self._catch_up.run(self._wait_to_resume) if is_enough else None
             if start:
-                await self._enter(start, {})
+                await self._finish_resync(start, {})
             else:
                 self._resync = True
             self._has_gap = False
@@ -239,11 +239,11 @@ class FeedConsumer:
         # The uplink reports a partition, and stops doing so while a long copy still goes on.
         self.last_error = str(error) if self._source.up else None
         await asyncio.sleep(self._limits.retry_delay_min_s)
-        self._heard.clear()
+        self._heartbeat_arrived.clear()
         # A heartbeat shows that the link is back. But an observer may serve pages while no heartbeat succeeds.
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.retry_delay_max_s):
-                await self._heard.wait()
+                await self._heartbeat_arrived.wait()
         await self._history.settle()
 
     async def _fetch_lost(self) -> None:
@@ -283,16 +283,18 @@ class FeedConsumer:
         self._learning.decide()
         await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
-            found = await self._source.metadefs()
+            namespaces = await self._source.metadefs()
             with self._store.transaction(reserved=True) as txn:
-                metadefs.replace_all(txn, found)
+                metadefs.replace_all(txn, namespaces)
         position = self._catalogue.position(self._store.read())
         if position is None:
             raise AssertionError("a bootstrap leaves a position")
         widened_from = self._begin_fill()
         changes = self._source.changes
         messages = self._own.follow(
-            changes(position, widened_from, brief=True), lambda at, brief: changes(at, None, brief=brief), self._advance
+            changes(position, widened_from, brief=True),
+            lambda start, brief: changes(start, None, brief=brief),
+            self._advance,
         )
         async with aclosing(messages):
             return await self._follow(messages, filling=widened_from is not None)
@@ -372,7 +374,7 @@ class FeedConsumer:
         if message["type"] == "change" and message["kind"] == "image":
             self._intake.change(message, advance)
         elif message["type"] == "gone":
-            self._intake.gone(message, self._missing, advance)
+            self._intake.gone(message, self._report_missing, advance)
         else:
             with self._store.transaction(reserved=True) as txn:
                 if message["type"] == "change" and message["kind"] == "metadef":
@@ -383,10 +385,10 @@ class FeedConsumer:
 
     def _advance(self, txn: Txn, position: Position) -> None:
         self._catalogue.advance(txn, position)
-        self._missing(txn, self._catalogue.drop_outside(txn, position[1], self._limits.list_chunk_rows))
+        self._report_missing(txn, self._catalogue.drop_outside(txn, position[1], self._limits.list_chunk_rows))
         txn.after_commit(self.position_moved)
 
-    def _missing(self, txn: Txn, images: list[Image]) -> None:
+    def _report_missing(self, txn: Txn, images: list[Image]) -> None:
         """Report to the data lifecycle that these images were dropped because they left the configured tenants.
 
         An image with pending writes of this zone is dropped only once the feed has caught up with them.
@@ -401,7 +403,7 @@ class FeedConsumer:
         with self._store.transaction() as txn:
             self._catalogue.begin_bootstrap(txn)
             self._tenants.begin(txn)
-            set_aside = self._intake.quarantine.begin_resync(txn)
+            quarantined = self._intake.quarantine.begin_resync(txn)
         start: Position | None = None
         self._state.is_current = False
         source = self._learning if self._learning.is_on else self._source
@@ -409,8 +411,8 @@ class FeedConsumer:
             if start is None:
                 start = chunk["start"]
                 await self._check_epoch(start)
-                if await self._copied(start, chunk.get("total", 0)):
-                    return await self._enter(start, set_aside)
+                if await self._try_bulk_copy(start, chunk.get("total", 0)):
+                    return await self._finish_resync(start, quarantined)
             if chunk["start"][0] != start[0] or chunk["start"] < start:
                 raise RegistryAway(f"the registry has gone from {start} to {chunk['start']} while its images were read")
             self._check_start(start)
@@ -419,10 +421,10 @@ class FeedConsumer:
             await self._store.durable()
         if start is None:
             raise RegistryAway("the bootstrap was empty: not even its position arrived")
-        await self._piecewise(self._forget_unseen, learn_at=start)  # long, if the zone has held all images
-        return await self._enter(start, set_aside)
+        await self._run_in_batches(self._forget_unseen, learn_at=start)  # long, if the zone has held all images
+        return await self._finish_resync(start, quarantined)
 
-    async def _copied(self, start: Position, images: int) -> bool:
+    async def _try_bulk_copy(self, start: Position, images: int) -> bool:
         """Fill the catalogue by a bulk copy if it is empty and the registry has many images. Return whether that was
         done.
         """
@@ -435,13 +437,13 @@ class FeedConsumer:
             raise RegistryAway("the bulk copy was given up, and the images are read again")
         return True
 
-    async def _enter(self, start: Position, set_aside: dict[bytes, int]) -> None:
+    async def _finish_resync(self, start: Position, quarantined: dict[bytes, int]) -> None:
         """Finish a bootstrap or resync: clean up the overlay and the quarantine, and set the feed position to `start`.
 
         The catalogue must have the registry's images as of `start` or later, and no others.
         """
-        await self._piecewise(self._miss_acked)
-        await self._piecewise(partial(self._catalogue.settle_overlay, revision=start[1]))
+        await self._run_in_batches(self._report_missing_acked)
+        await self._run_in_batches(partial(self._catalogue.settle_overlay, revision=start[1]))
         with self._store.transaction() as txn:
             in_new_epoch = self._catalogue.epoch(txn) not in (0, start[0])
             self._catalogue.begin_epoch(txn, start)
@@ -449,7 +451,7 @@ class FeedConsumer:
             self._tenants.done(txn)
             bulk_copy.end(txn)
             metadefs.begin_bootstrap(txn)
-            self._intake.quarantine.end_resync(txn, set_aside)
+            self._intake.quarantine.end_resync(txn, quarantined)
             txn.after_commit(self.position_moved)
         await self._store.durable()
         self._session.wake()
@@ -464,7 +466,7 @@ class FeedConsumer:
         epoch = self._catalogue.epoch(self._store.read())
         if epoch not in (0, start[0]):
             logger.warning("the registry is in epoch %d, this catalogue in epoch %d", start[0], epoch)
-            await self._piecewise(self._catalogue.forget_epoch)
+            await self._run_in_batches(self._catalogue.forget_epoch)
 
     def _check_start(self, start: Position) -> None:
         """Raise RegistryAway if a bootstrap's `start` is older than a position that this zone already knows.
@@ -476,20 +478,20 @@ class FeedConsumer:
                 raise RegistryAway(f"the registry's peer is at {start}, and this zone knows changes up to {known}")
 
     def _forget_unseen(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
-        doomed, on = self._catalogue.unseen(txn, after, rows)
-        for key in doomed:
+        unseen_keys, next_key = self._catalogue.unseen(txn, after, rows)
+        for key in unseen_keys:
             in_new_epoch = self._catalogue.is_of_another_epoch(txn, key)
             for forgotten in self._catalogue.forget(txn, key):
                 self._data.image_missing(txn, forgotten, in_new_epoch=in_new_epoch)
-        return on
+        return next_key
 
-    def _miss_acked(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
-        missed, on = self._catalogue.acked_only(txn, after, rows)
+    def _report_missing_acked(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
+        missed, next_key = self._catalogue.acked_only(txn, after, rows)
         for image in missed:
             self._data.image_missing(txn, image)
-        return on
+        return next_key
 
-    async def _piecewise(self, work: Callable[..., bytes | None], learn_at: Position | None = None) -> None:
+    async def _run_in_batches(self, work: Callable[..., bytes | None], learn_at: Position | None = None) -> None:
         """Work through a table, a bounded number of rows per transaction, so that clients are served in between."""
         after: bytes | None = b""
         while after is not None:

@@ -16,10 +16,10 @@ from zonegw.sync.learning import FindOwners, LearnProjects, OwnsNothing
 
 # The longest wait for a project: enough for some hundred thousand images. Clients and balancers hardly wait longer.
 _WAIT_MAX_S = 120.0
-_LOOK_MIN_S = 0.02
-_LOOK_MAX_S = 0.25
+_POLL_MIN_S = 0.02
+_POLL_MAX_S = 0.25
 # After this many polls, the request to the leader is repeated, to check that the link is still up.
-_LOOKS = 8
+_POLLS_PER_REQUEST = 8
 # The timeout of `note`: a read must not hang when the disk does.
 _NOTE_MAX_S = 1.0
 
@@ -40,48 +40,48 @@ class HeldProjects:
 
         A failure is ignored: the project's next request tries again.
         """
-        if self._lacking([project]) and not learnt.is_asked_for(self._store.committed(), project):
+        if self._missing_projects([project]) and not learnt.is_asked_for(self._store.committed(), project):
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(_NOTE_MAX_S):
-                    await self._step(LearnProjects([project]))
+                    await self._run_at_leader(LearnProjects([project]))
 
     async def require(self, projects: list[str]) -> None:
         """Wait until readers see all images of the projects. Raises Degraded, Unavailable, StorageFull."""
         now = asyncio.get_running_loop().time
-        backoff = Backoff(_LOOK_MIN_S, _LOOK_MAX_S)
-        end = now() + _WAIT_MAX_S
-        looks = 0
-        while lacking := self._lacking(projects):
-            if looks % _LOOKS == 0 and not await self._step(LearnProjects(lacking)):
+        backoff = Backoff(_POLL_MIN_S, _POLL_MAX_S)
+        deadline = now() + _WAIT_MAX_S
+        polls = 0
+        while missing := self._missing_projects(projects):
+            if polls % _POLLS_PER_REQUEST == 0 and not await self._run_at_leader(LearnProjects(missing)):
                 raise Degraded(
                     "this zone does not hold the project's images yet, and can't reach the registry now. Public images "
                     "(list them with --public, or visibility=public) and those made here can be used by their ID; for "
                     "others, try again when it is back"
                 )
-            if now() > end:
+            if now() > deadline:
                 raise Unavailable("this zone is still receiving the project's images: try again")
-            looks += 1
+            polls += 1
             await asyncio.sleep(backoff.next_s())
 
     async def require_owners(self, images: list[str | int]) -> None:
         """Wait until readers see all images of the projects that own `images`, which are given by UUID or number."""
-        await self.require(await self._step(FindOwners(images)))
+        await self.require(await self._run_at_leader(FindOwners(images)))
 
     async def require_owned(self, project: str) -> None:
         """Wait until readers see all images that the project owns.
 
         A project that owns no image is not added to the catalogue, because its ID may be mistyped.
         """
-        if self._lacking([project]) and not await self._step(OwnsNothing(project)):
+        if self._missing_projects([project]) and not await self._run_at_leader(OwnsNothing(project)):
             await self.require([project])
 
-    def _lacking(self, projects: Iterable[str]) -> list[str]:
+    def _missing_projects(self, projects: Iterable[str]) -> list[str]:
         read = self._store.committed()
         if not learnt.is_partial(read):
             return []
         return [project for project in projects if _can_own(project) and not learnt.is_held(read, project)]
 
-    async def _step(self, step: Step[Result]) -> Result:
+    async def _run_at_leader(self, step: Step[Result]) -> Result:
         if self._store.is_writable:  # `ask` would wait for a leadership transfer, which waits for this request
             with suppress(NotLeader, OutcomeUnknown):
                 return await self._take(step)

@@ -49,9 +49,9 @@ class History:
         lost = store.read().row("meta", _KEY)
         self._lost: Position | None = None if lost is None else (lost[0], lost[1])
         self._seen = self.position(), clock()
-        self._doubted: Position | None = None
+        self._suspected_loss: Position | None = None
         self._cluster: tuple[int, str] | None = store.read().row("meta", _CLUSTER_KEY)
-        self._stranger: str | None = None
+        self._cluster_mismatch: str | None = None
 
     def position(self) -> Position | None:
         """Return the position up to which this zone has committed the registry's changes; None before the first
@@ -65,44 +65,44 @@ class History:
         At `position` the registry had all writes older than `age_s`, by its leader's clocks. If those stood still, the
         leader may have been deposed. So a position that is too old is only a suspicion, which `settle` verifies.
         """
-        if self._is_stranger(position[0]):
+        if self._is_other_cluster(position[0]):
             return
-        seen, at = self._seen
+        seen, seen_at = self._seen
         if self._lost is not None:
             if position[0] != self._lost[0]:
                 self._record(None)
-        elif self._clock() - age_s >= at:
+        elif self._clock() - age_s >= seen_at:
             if seen is not None and _is_older(position, seen):
-                self._doubted = seen
+                self._suspected_loss = seen
             else:
                 self._seen = self.position(), self._clock()
 
-    def _is_stranger(self, epoch: int) -> bool:
+    def _is_other_cluster(self, epoch: int) -> bool:
         """Return whether the responding registry has another cluster ID than before. A later epoch's ID is adopted
         instead.
         """
         known = self._cluster
-        found = self._link.cluster_id
-        if found is not None and (known is None or epoch > known[0]):
-            self._cluster = known = epoch, found
+        cluster_id = self._link.cluster_id
+        if cluster_id is not None and (known is None or epoch > known[0]):
+            self._cluster = known = epoch, cluster_id
             self._store.when_ready(lambda: self._save(_CLUSTER_KEY, known))
-        self._stranger = None
-        if known is not None and found not in (None, known[1]):
-            self._stranger = (
-                f"the registry is cluster {found}, and this zone belongs to {known[1]}: its peers began anew on empty "
-                "disks. Stop them, and bring their disks back or restore a backup (`raftreg restore`)"
+        self._cluster_mismatch = None
+        if known is not None and cluster_id not in (None, known[1]):
+            self._cluster_mismatch = (
+                f"the registry is cluster {cluster_id}, and this zone belongs to {known[1]}: its peers began anew on "
+                "empty disks. Stop them, and bring their disks back or restore a backup (`raftreg restore`)"
             )
-        return self._stranger is not None
+        return self._cluster_mismatch is not None
 
     async def settle(self) -> None:
         """Verify a suspected rollback of the registry with a read that a quorum confirms.
 
         Raises RegistryAway if the registry lacks changes that this zone has seen, or is another cluster.
         """
-        if (doubted := self._doubted) is not None and self._lost is None and self._stranger is None:
-            if _is_older(await self._link.confirmed_position(), doubted):
+        if (suspected := self._suspected_loss) is not None and self._lost is None and self._cluster_mismatch is None:
+            if _is_older(await self._link.confirmed_position(), suspected):
                 self.lose()
-            self._doubted = None
+            self._suspected_loss = None
         self.check()
 
     def lose(self) -> None:
@@ -116,7 +116,7 @@ class History:
     @property
     def is_doubtful(self) -> bool:
         """Whether the registry is known or suspected to be rolled back, or is another cluster."""
-        return (self._stranger or self._lost or self._doubted) is not None
+        return (self._cluster_mismatch or self._lost or self._suspected_loss) is not None
 
     def check(self) -> None:
         """Raise RegistryAway if the registry is another cluster, or lacks or may lack changes that this zone has
@@ -125,13 +125,13 @@ class History:
         self.check_cluster()
         if self._lost is not None:
             raise RegistryAway(f"the registry lacks changes up to {self._lost} that this zone has seen: {_ADVICE}")
-        if self._doubted is not None:
-            raise RegistryAway(f"the registry may lack changes up to {self._doubted} that this zone has seen")
+        if self._suspected_loss is not None:
+            raise RegistryAway(f"the registry may lack changes up to {self._suspected_loss} that this zone has seen")
 
     def check_cluster(self) -> None:
         """Raise RegistryAway if the registry's cluster ID is not the ID that this zone has recorded."""
-        if self._stranger is not None:
-            raise RegistryAway(self._stranger)
+        if self._cluster_mismatch is not None:
+            raise RegistryAway(self._cluster_mismatch)
 
     @staticmethod
     def check_leader(seen: Position | None, position: Position | None) -> None:
@@ -151,7 +151,7 @@ class History:
     def _record(self, lost: Position | None) -> None:
         self._seen = self.position(), self._clock()
         self._lost = lost
-        self._doubted = None
+        self._suspected_loss = None
         self._store.when_ready(lambda: self._save(_KEY, lost))
 
     def _save(self, key: bytes, row: tuple[int, int | str] | None) -> None:

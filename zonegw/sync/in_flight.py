@@ -36,8 +36,8 @@ class InFlight:
 
     def has_room(self, window: int) -> bool:
         """Return whether another batch may be sent now to a registry that remembers the last `window` results."""
-        most = min(self._allowed, (window - 1) // self._limits.session_window)
-        return not self.batches or (self.batches[-1].is_full and len(self.batches) < most)
+        batches_max = min(self._allowed, (window - 1) // self._limits.session_window)
+        return not self.batches or (self.batches[-1].is_full and len(self.batches) < batches_max)
 
     def add(self, send: Send, session: str, batch: Batch) -> None:
         """Start sending the batch. All responses processed so far must be durable, since the registry may now forget

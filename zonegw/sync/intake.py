@@ -75,7 +75,7 @@ class Intake:
             if (image := self._restricted(txn, change["uuid"], change["image"], change["position"][1])) is not None:
                 self._apply(txn, change | {"image": image, "changed": [], "revision": image["revision"]})
 
-        self._take(_field(change, "uuid"), change, lambda txn: self._apply(txn, change), restrict, then)
+        self._apply_or_quarantine(_field(change, "uuid"), change, lambda txn: self._apply(txn, change), restrict, then)
 
     def changes(self, changes: list[ImageChange], advance: Callable[[Txn, Position], None]) -> None:
         """Apply changes in one transaction, or each in its own if one of them can't be processed."""
@@ -84,7 +84,7 @@ class Intake:
             return lambda txn: advance(txn, change["position"])
 
         try:
-            self._do(*(partial(self._apply, change=change) for change in changes), taken(changes[-1]))
+            self._run_in_transaction(*(partial(self._apply, change=change) for change in changes), taken(changes[-1]))
         except Exception as error:
             if not concerns_record(error):
                 raise
@@ -112,7 +112,7 @@ class Intake:
         def leave(txn: Txn) -> None:
             missing(txn, self._catalogue.leave_tenant_set(txn, uuid, message["position"][1]))
 
-        self._take(uuid, message, leave, lambda txn: self._catalogue.hide(txn, _key(uuid)), then)
+        self._apply_or_quarantine(uuid, message, leave, lambda txn: self._catalogue.hide(txn, _key(uuid)), then)
 
     def images(self, images: list[Image], revision: int) -> None:
         """Store images of a bootstrap that began at `revision`, unless the catalogue has newer versions.
@@ -120,20 +120,22 @@ class Intake:
         All share one transaction. If one of them can't be processed, each gets its own.
         """
         try:
-            self._do(*(partial(self._put, image=image) for image in images))
+            self._run_in_transaction(*(partial(self._put, image=image) for image in images))
         except Exception as error:
             if not concerns_record(error):
                 raise
             for image in images:
-                self._image(image, revision)
+                self._put_or_quarantine(image, revision)
 
-    def _image(self, image: Image, revision: int) -> None:
+    def _put_or_quarantine(self, image: Image, revision: int) -> None:
 
         def restrict(txn: Txn) -> None:
             if (known := self._restricted(txn, image["uuid"], image, revision)) is not None:
                 self._catalogue.put_bootstrapped(txn, known)
 
-        self._take(_field(image, "uuid"), {"image": image}, partial(self._put, image=image), restrict, lambda txn: None)
+        self._apply_or_quarantine(
+            _field(image, "uuid"), {"image": image}, partial(self._put, image=image), restrict, lambda txn: None
+        )
 
     def _put(self, txn: Txn, image: Image) -> None:
         registry_images.check(image)
@@ -151,7 +153,7 @@ class Intake:
         entry is removed.
         """
         if image is None or (registry_images.is_valid(image) and not self._catalogue.shows(image)):
-            self._do(lambda txn: self.quarantine.resolve(txn, REGISTRY, key))
+            self._run_in_transaction(lambda txn: self.quarantine.resolve(txn, REGISTRY, key))
             return
         change: ImageChange = {
             "type": "change",
@@ -176,7 +178,7 @@ class Intake:
             if "image" in record:
                 image = record["image"]
                 record = {"uuid": image["uuid"], "revision": image["revision"], "changed": ["locations"]} | record
-            self._do(lambda txn: self._apply(txn, record))
+            self._run_in_transaction(lambda txn: self._apply(txn, record))
         except Exception as error:
             if not concerns_record(error):
                 raise
@@ -186,14 +188,14 @@ class Intake:
 
     # One image.
 
-    def _take(self, uuid: Any, record: Any, apply: Step, restrict: Step, then: Step) -> None:
+    def _apply_or_quarantine(self, uuid: Any, record: Any, apply: Step, restrict: Step, then: Step) -> None:
         """Run `apply` for an image's record, and quarantine the record if it causes a failure.
 
         In that case `restrict` limits access to the last good version; if that fails too, the image is hidden. `then`
         runs in whichever transaction succeeds.
         """
         try:
-            return self._do(apply, then)
+            return self._run_in_transaction(apply, then)
         except Exception as error:
             if not concerns_record(error):
                 raise
@@ -205,13 +207,13 @@ class Intake:
             then(txn)
 
         try:
-            return self._do(restrict, set_aside)
+            return self._run_in_transaction(restrict, set_aside)
         except Exception as error:
             if not concerns_record(error):
                 raise
-        return self._do(lambda txn: self._catalogue.hide(txn, key), set_aside)
+        return self._run_in_transaction(lambda txn: self._catalogue.hide(txn, key), set_aside)
 
-    def _do(self, *steps: Step) -> None:
+    def _run_in_transaction(self, *steps: Step) -> None:
         with self._store.transaction(reserved=True) as txn:
             for step in steps:
                 step(txn)

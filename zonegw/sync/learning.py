@@ -69,9 +69,9 @@ class Learning:
         self._intake = intake
         self._tenants = tenants
         self.is_on = config.learn_tenants and learnt.is_partial(store.read())
-        found = learnt.projects(store.read())
-        self._followed = frozenset(project for project, is_held in found.items() if is_held)
-        self._new = [project for project, is_held in found.items() if not is_held]
+        stored = learnt.projects(store.read())
+        self._followed = frozenset(project for project, is_held in stored.items() if is_held)
+        self._new = [project for project, is_held in stored.items() if not is_held]
         self._parts: deque[Part] = deque()
         self._listener: Callable[[], None] = lambda: None
         self._follow_new()
@@ -167,8 +167,8 @@ class Learning:
         read = self._store.read()
         new = [project for project in step.projects if not learnt.is_asked_for(read, project)]
         count, size_bytes = learnt.size(read)
-        room = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
-        if new and (len(new) > room or size_bytes > _PROJECTS_MAX_BYTES):
+        free_slots = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
+        if new and (len(new) > free_slots or size_bytes > _PROJECTS_MAX_BYTES):
             raise Unavailable(
                 f"this zone holds the images of {count} projects, and takes no more: use another zone, or ask the "
                 "operator to switch registry.learn_tenants off"
@@ -186,13 +186,13 @@ class Learning:
             self._listener()
 
     async def _find_owners(self, step: FindOwners) -> list[str]:
-        text = "this zone does not hold that image, and can't ask the registry now: try again when it is back"
+        message = "this zone does not hold that image, and can't ask the registry now: try again when it is back"
         if not self._uplink.up:
-            raise Degraded(text)
+            raise Degraded(message)
         try:
             owners = await asyncio.gather(*map(self._uplink.bulk.owner, step.images))
         except (RegistryAway, RegistryRefused) as error:
-            raise Degraded(text, cause=error) from error
+            raise Degraded(message, cause=error) from error
         return [owner for owner in set(owners) if owner]
 
     async def _owns_nothing(self, step: OwnsNothing) -> bool:

@@ -29,7 +29,7 @@ KEPT_MAX_BYTES = 16 << 20
 # How long a marker waits for a response that it has overtaken. Meanwhile it holds back other zones' changes.
 ANSWER_WAIT_MAX_S = 1.0
 # On a slow link the response takes much longer than the marker. The consumer's own timeout is longer still.
-_ANSWER_WAIT_STALLS = 2
+_RESPONSE_WAIT_STALLS = 2
 # For how long the feed is read in full, at least. Each switch costs a connection.
 FULL_MIN_S = 10.0
 
@@ -63,10 +63,10 @@ class OwnChanges:
         self._history = history
         # More rows than the drainer handles per loop iteration, so that a lagging feed catches up with it.
         self._rows = 2 * SHARED_ROWS_FACTOR * limits.turn_rows_max
-        self._kept: OrderedDict[Position, bytes] = OrderedDict()
-        self._kept_bytes = 0
+        self._buffered: OrderedDict[Position, bytes] = OrderedDict()
+        self._buffered_bytes = 0
         self._newest: Position = (0, 0)
-        self._answered = asyncio.Event()
+        self._response_arrived = asyncio.Event()
         self._advance: Advance | None = None  # while the consumer follows the feed
 
     # For the drainer.
@@ -95,13 +95,13 @@ class OwnChanges:
                 self._intake.answer(txn, change, write.position)
                 reached = position
                 return True
-            if self._kept_bytes < KEPT_MAX_BYTES and position not in self._kept:
-                self._kept[position] = pack(change)
-                self._kept_bytes += len(self._kept[position])
+            if self._buffered_bytes < KEPT_MAX_BYTES and position not in self._buffered:
+                self._buffered[position] = pack(change)
+                self._buffered_bytes += len(self._buffered[position])
             return False
 
         self._drop_up_to(began)
-        self._answered.set()
+        self._response_arrived.set()
         yield take
         if advance and reached != began:
             advance(txn, reached)
@@ -149,28 +149,30 @@ class OwnChanges:
             self._history.check()
             first = max(reached[1], last - run["count"]) + 1
             wanted = ((epoch, revision) for revision in range(first, min(first + self._rows, last + 1)))
-            if found := list(takewhile(self._kept.__contains__, wanted)):
-                self._intake.changes([unpack(self._kept[at]) | {"position": at} for at in found], advance)
+            if available := list(takewhile(self._buffered.__contains__, wanted)):
+                self._intake.changes(
+                    [unpack(self._buffered[position]) | {"position": position} for position in available], advance
+                )
                 await self._pauses.pause()
-            elif (epoch, first) <= self._newest or not await self._next_answer():
+            elif (epoch, first) <= self._newest or not await self._wait_for_response():
                 return False
         return True
 
-    async def _next_answer(self) -> bool:
+    async def _wait_for_response(self) -> bool:
         """Wait briefly for the registry's next response if writes are in flight, and return whether it arrived."""
         session = self._queue.session(self._store.read())
         if session is None or session.acked_sequence == session.highest_sequence:
             return False
-        self._answered.clear()
+        self._response_arrived.clear()
         try:
-            async with asyncio.timeout(max(ANSWER_WAIT_MAX_S, _ANSWER_WAIT_STALLS * self._paths.stall_s)):
-                return await self._answered.wait()
+            async with asyncio.timeout(max(ANSWER_WAIT_MAX_S, _RESPONSE_WAIT_STALLS * self._paths.stall_s)):
+                return await self._response_arrived.wait()
         except TimeoutError:
-            return self._answered.is_set()
+            return self._response_arrived.is_set()
 
     def _drop_up_to(self, position: Position) -> None:
-        while self._kept and next(iter(self._kept)) <= position:
-            self._kept_bytes -= len(self._kept.popitem(last=False)[1])
+        while self._buffered and next(iter(self._buffered)) <= position:
+            self._buffered_bytes -= len(self._buffered.popitem(last=False)[1])
 
     def _position(self, txn: Txn) -> Position:
         return self._catalogue.position(txn) or (0, 0)

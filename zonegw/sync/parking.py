@@ -86,10 +86,10 @@ class Parking:
         if reason["code"] == PREDECESSOR_REFUSED and (head := self._parked_head(txn, write)) is not None:
             behind = head
             reason = PARKED_BEHIND
-        self._name_image(txn, write)
+        self._add_image_number(txn, write)
         self._include_own_changes(txn, write)
-        self._queue.park(txn, session, write, self._dated(txn, write, reason), behind)
-        return self._park_followers(txn, write, behind)
+        self._queue.park(txn, session, write, self._with_seen_version(txn, write, reason), behind)
+        return self._park_dependents(txn, write, behind)
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> list[PendingWrite]:
         """Park a write that the registry never accepted into the session, such as a malformed write, and its
@@ -97,11 +97,11 @@ class Parking:
 
         The write uses up no sequence. Returns the writes parked so far, starting with `write`.
         """
-        self._name_image(txn, write)
+        self._add_image_number(txn, write)
         self._include_own_changes(txn, write)
         self.hold_dependents(txn)
-        self._queue.retract(txn, session, write, self._dated(txn, write, reason))
-        return self._park_followers(txn, write, None)
+        self._queue.retract(txn, session, write, self._with_seen_version(txn, write, reason))
+        return self._park_dependents(txn, write, None)
 
     def hold_dependents(self, txn: Txn) -> None:
         """Schedule the parking of sent writes whose predecessor is parked, so that they aren't resent without it.
@@ -125,19 +125,19 @@ class Parking:
                     return row["behind"] or row["write"]["position"]
         return None
 
-    def _park_followers(self, txn: Txn, write: PendingWrite, behind: int | None) -> list[PendingWrite]:
+    def _park_dependents(self, txn: Txn, write: PendingWrite, behind: int | None) -> list[PendingWrite]:
         self._catalogue.park(txn, write.uuid, write.position)
         if has_sent_dependent(txn, self._queue, self._catalogue, write):
             return [write]
         head = write.position if behind is None else behind
-        return [write, *self._follow(txn, {"uuid": write.uuid, "head": head, "after": write.position})]
+        return [write, *self._run_image_job(txn, {"uuid": write.uuid, "head": head, "after": write.position})]
 
-    def _follow(self, txn: Txn, job: ImageJob) -> list[PendingWrite]:
+    def _run_image_job(self, txn: Txn, job: ImageJob) -> list[PendingWrite]:
         """Park the first unsent pending writes of an image; if there may be more, add a job for them."""
         positions = self._catalogue.pending_positions(txn, job["uuid"], job["after"], self._batch_max)
         parked = self._queue.unsent(txn, positions)
         for write in parked:
-            self._name_image(txn, write)
+            self._add_image_number(txn, write)
             self._include_own_changes(txn, write)
             self._queue.park_behind(txn, job["head"], write)
             self._catalogue.park(txn, write.uuid, write.position)
@@ -152,13 +152,13 @@ class Parking:
         could reach another image with the same UUID.
         """
         read = self._store.read()
-        found = [one for one in writes if self._queue.is_parked(read, one.create_position)]
-        if found:
+        dependents = [write for write in writes if self._queue.is_parked(read, write.create_position)]
+        if dependents:
             with self._store.transaction() as txn:
-                for write in found:
+                for write in dependents:
                     self._queue.park_behind(txn, write.create_position or 0, write)
                     self._catalogue.park(txn, write.uuid, write.position)
-        return found
+        return dependents
 
     def lose(self, txn: Txn, reason: Refusal) -> None:
         """Schedule a job that parks all pending writes, because their session is lost. `step` runs the job."""
@@ -174,29 +174,29 @@ class Parking:
         job = jobs[0]
         with self._store.transaction() as txn:
             self._save(txn, jobs[1:])
-            return self._lose(txn, job) if "upto" in job else self._follow(txn, job)
+            return self._run_session_job(txn, job) if "upto" in job else self._run_image_job(txn, job)
 
-    def _lose(self, txn: Txn, job: SessionJob) -> list[PendingWrite]:
+    def _run_session_job(self, txn: Txn, job: SessionJob) -> list[PendingWrite]:
         lost = [write for write in islice(self._queue.pending(txn), self._batch_max) if write.position <= job["upto"]]
         parked: list[PendingWrite] = []
         if lost:
             self._save(txn, [job, *self._jobs(txn)])
         for write in lost:
-            self._name_image(txn, write)
+            self._add_image_number(txn, write)
             self._include_own_changes(txn, write)
-            head = self._queue.park_lost(txn, write, self._dated(txn, write, job["reason"]))
+            head = self._queue.park_lost(txn, write, self._with_seen_version(txn, write, job["reason"]))
             self._catalogue.park(txn, write.uuid, write.position)
             # Later writes to the image depend on this one.
             newer: ImageJob = {"uuid": write.uuid, "head": head, "after": job["upto"]}
-            parked += [write, *self._follow(txn, newer)]
+            parked += [write, *self._run_image_job(txn, newer)]
         return parked
 
-    def _dated(self, txn: Txn, write: PendingWrite, reason: Refusal) -> Refusal:
+    def _with_seen_version(self, txn: Txn, write: PendingWrite, reason: Refusal) -> Refusal:
         """Return `reason` with the image's current registry version added as `seen`, if the image is registered."""
         registered = self._catalogue.registered(txn, write.uuid)
         return reason if registered is None else reason | {"seen": registered["version"]}
 
-    def _name_image(self, txn: Txn, write: PendingWrite) -> None:
+    def _add_image_number(self, txn: Txn, write: PendingWrite) -> None:
         """Add the registered image's number to the write, because another image may have the UUID when it is
         retried.
         """

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from zonegw.database.store import Store
 
 # The run time after a pause, as a fraction of the pause. Each task then has up to a third of the time.
-_PART = 0.5
+_RUN_FRACTION = 0.5
 # A pause may also have waited for a slow disk, which is no reason to hold up reads.
 RUN_MAX_S = 0.05
 
@@ -26,4 +26,4 @@ class Pauses:
         if (began := self._clock()) >= self._due:
             await self._store.pause()
             now = self._clock()
-            self._due = now + min(RUN_MAX_S, _PART * (now - began))
+            self._due = now + min(RUN_MAX_S, _RUN_FRACTION * (now - began))

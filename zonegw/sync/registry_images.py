@@ -127,11 +127,15 @@ def is_valid(image: Any) -> bool:
 
 def is_result(result: Any) -> bool:
     """Return whether `result` is a valid `OperationResult`. An image in it is not validated."""
-    return _fits(result, _Result) and _has_one(result) and ("error" in result or _has_one(result["ok"]["result"]))
+    return (
+        _fits(result, _Result)
+        and _is_ok_or_error(result)
+        and ("error" in result or _is_ok_or_error(result["ok"]["result"]))
+    )
 
 
-def _has_one(answer: dict[str, Any]) -> bool:
-    return (answer.get("ok") is None) != (answer.get("error") is None)
+def _is_ok_or_error(result: dict[str, Any]) -> bool:
+    return (result.get("ok") is None) != (result.get("error") is None)
 
 
 def _fits(record: Any, form: Any) -> bool:

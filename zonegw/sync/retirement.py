@@ -31,12 +31,12 @@ class Retirement:
 
     def __init__(self, store: Store, link: Link, limits: Limits, now_us: Callable[[], int]) -> None:
         self._store = store
-        self._look_s = limits.retired_look_s
+        self._poll_interval_s = limits.retired_look_s
         self._now_us = now_us
-        link.on_retired(partial(store.when_ready, self._heard))
+        link.on_retired(partial(store.when_ready, self._record_retirement))
         self._log()
 
-    def _heard(self) -> None:
+    def _record_retirement(self) -> None:
         if not zone_end.is_retired(self._store.read()):
             with self._store.transaction() as txn:
                 zone_end.retire(txn, self._now_us())
@@ -60,7 +60,7 @@ class Retirement:
             work = asyncio.create_task(run())
             try:
                 while not self._is_retired():
-                    done, _ = await asyncio.wait([work], timeout=self._look_s)
+                    done, _ = await asyncio.wait([work], timeout=self._poll_interval_s)
                     if done:
                         return work.result()
             finally:

@@ -98,7 +98,7 @@ class Retries:
         with this UUID, or replace newer values.
         """
         self.queue.check_room(txn, len(rows))
-        was = rows[0]["write"]["uuid"]
+        old_uuid = rows[0]["write"]["uuid"]
         registered = self.catalogue.registered(txn, uuid)
         create = self.catalogue.pending_create(txn, uuid)
         epoch = self.catalogue.epoch(txn)
@@ -115,22 +115,22 @@ class Retries:
                     continue
                 command = self._new_create(txn, row, command, uuid)
             else:
-                command = _renewed(command, uuid, registered or (create and create["image"]))
+                command = _retargeted(command, uuid, registered or (create and create["image"]))
                 if not overrides:
                     own_versions += _keep_base(row, command, registered)
                     base_epoch = write.epoch
             follows = create["position"] if create is not None and create["state"] == "pending" else None
-            position = self.queue.requeue(txn, uuid, command, follows, epoch=base_epoch, reoffered=uuid == was)
+            position = self.queue.requeue(txn, uuid, command, follows, epoch=base_epoch, reoffered=uuid == old_uuid)
             patch = overlay.patch_of(position, now_us, command)
             if patch["kind"] == "create":
                 create = patch
             patches.append(patch)
-            if uuid != was and command["op"] == "update_image":
-                owners.pass_on(txn, was, uuid, command["add_locations"])
+            if uuid != old_uuid and command["op"] == "update_image":
+                owners.pass_on(txn, old_uuid, uuid, command["add_locations"])
         positions = [row["write"]["position"] for row in rows]
-        if uuid != was:
-            self.catalogue.remove_patches(txn, was, positions)
-        self.catalogue.requeue_patches(txn, uuid, positions if uuid == was else [], patches, own_versions)
+        if uuid != old_uuid:
+            self.catalogue.remove_patches(txn, old_uuid, positions)
+        self.catalogue.requeue_patches(txn, uuid, positions if uuid == old_uuid else [], patches, own_versions)
         txn.after_commit(self.on_queued)
 
     def _new_create(self, txn: Txn, row: ParkedRow, create: CreateImage, uuid: str) -> CreateImage:
@@ -201,14 +201,14 @@ class Retries:
         try:
             for row in rows:
                 parking.check_done(self.store.read())
-                self._take(job, row)
+                self._retry_if_due(job, row)
                 await self.store.pause()
         except (Conflict, StorageFull):
             await asyncio.sleep(self.limits.retry_delay_max_s)
         self._save(begun, job, done=not rows)
         await self.store.durable()
 
-    def _take(self, job: RetryJob, row: ParkedRow) -> None:
+    def _retry_if_due(self, job: RetryJob, row: ParkedRow) -> None:
         """Requeue a parked write if the job selects it, together with its dependents and the image's other selected
         writes.
 
@@ -222,7 +222,7 @@ class Retries:
                 job["left"] += 1
             else:
                 with self.store.transaction() as txn:
-                    rows = list(self._due(txn, job, row))
+                    rows = list(self._due_writes(txn, job, row))
                     if rows:
                         self._requeue(txn, rows, write["uuid"], overrides=False)
                 job["retried"] += len(rows)
@@ -234,7 +234,7 @@ class Retries:
         is_parked = self.queue.parked_at(txn, row["write"]["position"]) is not None
         return is_parked and row["reason"]["code"] in (job["code"], PARKED_BEHIND["code"]) and not self.waits(txn, row)
 
-    def _due(self, txn: Txn, job: RetryJob, first: ParkedRow) -> Iterator[ParkedRow]:
+    def _due_writes(self, txn: Txn, job: RetryJob, first: ParkedRow) -> Iterator[ParkedRow]:
         heads: set[int] = set()
         write = first["write"]
         for row in chain([first], self.queue.parked_of(txn, write["uuid"], write["position"])):
@@ -296,8 +296,8 @@ class Retries:
 
     def renumbered(self, txn: Txn, rows: int) -> list[Renumbered]:
         """Return up to `rows` images that lost their number in a retry, highest former number first."""
-        found = islice(txn.scan("renumbered", reverse=True), rows)
-        return [self._renumbered(txn, int.from_bytes(key, "big"), unpack(data)) for key, data in found]
+        entries = islice(txn.scan("renumbered", reverse=True), rows)
+        return [self._renumbered(txn, int.from_bytes(key, "big"), unpack(data)) for key, data in entries]
 
     def _renumbered(self, txn: Txn, number: int, row: dict[str, Any]) -> Renumbered:
         image = self.catalogue.get(txn, str(UUID(row["uuid"])))
@@ -317,7 +317,7 @@ def _wins_always(command: Command) -> bool:
     return bool(command.get("remove_members")) or "visibility" in values or values.get("status") == "deactivated"
 
 
-def _renewed(command: UpdateImage | DeleteImage, uuid: str, image: Image | None) -> UpdateImage | DeleteImage:
+def _retargeted(command: UpdateImage | DeleteImage, uuid: str, image: Image | None) -> UpdateImage | DeleteImage:
     """Return a copy of the update or delete that targets the image `uuid`, based on its current version if known."""
     reference: ImageReference = {"number": image["number"]} if image else command["image"]
     reference = reference | {"uuid": uuid}

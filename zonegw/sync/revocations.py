@@ -44,7 +44,9 @@ class Revocations:
         """The status message about revocations that the registry has lost, as in a restore, and refuses to accept
         again.
         """
-        names = ", ".join(f"{one.role} {one.name} ({why})" for one, why in self._lost.items())
+        names = ", ".join(
+            f"{revocation.role} {revocation.name} ({reason})" for revocation, reason in self._lost.items()
+        )
         return f"the registry has lost the revocation of {names}: run `raftreg certificate revoke`" if names else None
 
     async def follow(self) -> None:
@@ -70,15 +72,15 @@ class Revocations:
             spared = 0 if self._changed.is_set() else (spared + 1) % LEADER_EVERY_PERIODS
 
     async def _refresh(self, *, spare_leader: bool = False) -> None:
-        found = await self._uplink.revocations(spare_leader=spare_leader)
-        if found is None:
+        fetched = await self._uplink.revocations(spare_leader=spare_leader)
+        if fetched is None:
             return
-        self._holder.learn(found)
+        self._holder.learn(fetched)
         known = self._holder.revocations
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:
-                txn.put_row("meta", _KEY, [msgspec.structs.asdict(one) for one in known])
-        is_settled = spare_leader and not self._lost and set(known) <= set(found)
+                txn.put_row("meta", _KEY, [msgspec.structs.asdict(revocation) for revocation in known])
+        is_settled = spare_leader and not self._lost and set(known) <= set(fetched)
         if known and self._uplink.up and not is_settled:
             with contextlib.suppress(RegistryAway, RegistryRefused):
                 self._lost = await self._uplink.offer_revocations(known)

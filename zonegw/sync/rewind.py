@@ -73,20 +73,20 @@ class Rewind:
     def is_under_way(self, txn: Txn) -> bool:
         return txn.get("meta", _STATE) is not None
 
-    def begin(self, txn: Txn, session: Session, answer: HandshakeAnswer) -> None:
+    def begin(self, txn: Txn, session: Session, response: HandshakeAnswer) -> None:
         """Start a rewind if the handshake's response shows that the registry has lost operations.
 
         `session` is then reset to the registry's last operation.
         """
-        last = answer["last_sequence"]
-        follows = answer["follows"]
+        last = response["last_sequence"]
+        follows = response["follows"]
         unfinished: RewindState | None = txn.row("meta", _STATE)
         state: RewindState = {
-            "epoch": answer["epoch"],
+            "epoch": response["epoch"],
             "session": session.uuid,
             "ordinal": session.ordinal,
             "last": last,
-            "last_hash": answer["last_hash"],
+            "last_hash": response["last_hash"],
             "follows": follows,
             "known_from": self._known_from(txn, session, follows),
             "writes": unfinished["writes"] if unfinished else 0,
@@ -96,7 +96,7 @@ class Rewind:
         newest = next(txn.scan("retained", reverse=True), None)
         if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(txn, *newest))):
             return
-        self._queue.go_back(txn, session, last, answer["last_hash"])
+        self._queue.go_back(txn, session, last, response["last_hash"])
         txn.put_row("meta", _STATE, state)
 
     def _known_from(self, txn: Txn, session: Session, follows: EarlierSession | None) -> int:

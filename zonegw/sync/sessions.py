@@ -118,7 +118,7 @@ class Sessions:
         self._history.check_cluster()
         self._history.check_leader(seen, position)
         await self._history.settle()
-        answer = await self._handshake(
+        response = await self._handshake(
             {
                 "gateway": self._config.gateway,
                 "zone": self._config.zone,
@@ -131,25 +131,25 @@ class Sessions:
                 "highest_number": self._ids.highest(self._store.read()),
             }
         )
-        last: int = answer["last_sequence"]
-        is_new_epoch = session.epoch not in (0, answer["epoch"])
-        lost = answer["diverged"] or last > session.highest_sequence
+        last: int = response["last_sequence"]
+        is_new_epoch = session.epoch not in (0, response["epoch"])
+        lost = response["diverged"] or last > session.highest_sequence
         lost = lost or (last < session.acked_sequence and not is_new_epoch)
-        if session.epoch != answer["epoch"]:
-            session.entered_revision = answer["revision"]
-        session.token = answer["token"]
-        self.window = answer.get("window", 0)
-        session.epoch, session.epoch_revision = answer["epoch"], answer["epoch_revision"]
-        session.epoch_began = answer["epoch_began"]
+        if session.epoch != response["epoch"]:
+            session.entered_revision = response["revision"]
+        session.token = response["token"]
+        self.window = response.get("window", 0)
+        session.epoch, session.epoch_revision = response["epoch"], response["epoch_revision"]
+        session.epoch_began = response["epoch_began"]
         with self._store.transaction() as txn:
             self._queue.save_session(txn, session)
-            if session.ordinal == 1 and answer["follows"] is not None:
-                zone_end.note_empty_start(txn, answer["follows"], time.time_ns() // 1000)
+            if session.ordinal == 1 and response["follows"] is not None:
+                zone_end.note_empty_start(txn, response["follows"], time.time_ns() // 1000)
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")
                 self.parking.hold_dependents(txn)
-                self.rewind.begin(txn, session, answer)
+                self.rewind.begin(txn, session, response)
                 logger.warning("the registry is in epoch %d now: %d IDs sealed", session.epoch, sealed)
         if lost:
             raise SessionLost(
@@ -181,22 +181,22 @@ class Sessions:
     async def _fill_pool(self, session: Session) -> None:
         """Request ID blocks until enough are on hand. If the registry refuses, writes still drain, new images get no
         numbers, and the request is repeated later."""
-        wanted = self._wanted()
+        wanted = self._wanted_block_size()
         while wanted is not None and self._clock() >= self._grant_at:
             try:
-                await self._fill(session, wanted)
+                await self._request_block(session, wanted)
                 self.grant_error = None
             except (RegistryRefused, RegistryFull, ValueError) as error:
                 self.grant_error = f"no image numbers are granted: {error}"
                 self._grant_at = self._clock() + self._config.limits.retry_delay_max_s
                 logger.error("%s", self.grant_error)
-            wanted = self._wanted()
+            wanted = self._wanted_block_size()
 
-    def _wanted(self) -> int | None:
+    def _wanted_block_size(self) -> int | None:
         read = self._store.read()
         return self._ids.wanted(read, waiting=self._queue.depth(read))
 
-    async def _fill(self, session: Session, size: int) -> None:
+    async def _request_block(self, session: Session, size: int) -> None:
         """Request one ID block from the registry and add it to the pool. Raises ValueError if the block is unusable."""
         grant = await refusing_fence(
             self._link.grant_block(

@@ -10,7 +10,7 @@ from raftreg.errors import OutcomeUnknown
 from zonegw.records import Location, Refused
 
 # Retries of a batch whose response timed out: a long import should outlast a stall of the registry.
-_REPETITIONS = 2
+_RETRIES = 2
 
 
 class Step(TypedDict):
@@ -81,14 +81,14 @@ class Takeover:
     async def unfinished(self, after: str | None = None) -> AsyncIterator[Unfinished]:
         """Yield this zone's imports that are neither finished nor withdrawn, ordered by UUID."""
         with self._translated():
-            async for one in self._client.unfinished_imports(self._zone, after):
-                yield cast("Unfinished", one)
+            async for imported in self._client.unfinished_imports(self._zone, after):
+                yield cast("Unfinished", imported)
 
     async def _send(self, op: str, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
         operations = [{**item, "op": op} for item in items]
         send = partial(self._client.import_batch, self._zone, operations, dry_run=dry_run)
         with self._translated():
-            for _ in range(_REPETITIONS):
+            for _ in range(_RETRIES):
                 with suppress(OutcomeUnknown):
                     return cast("list[Result]", await send())
             return cast("list[Result]", await send())

@@ -62,7 +62,7 @@ FEATURE_LEVEL = 7
 the gateway is live."""
 
 # Refusals of the request itself. After any other error the same request is sent again.
-_VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
+_REFUSALS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 _DOUBLINGS_MAX = 8
@@ -160,7 +160,7 @@ class Uplink:
         self.round_trip_s = 0.0
         self._has_relays = False
         self._start_at: float | None = float("-inf") if was_up else None
-        self._knocking = asyncio.Lock()
+        self._start_lock = asyncio.Lock()
         self._slack_s = 0
         self._pause_s = 0.0
         # The feature level in force; 0 until the first heartbeat.
@@ -224,21 +224,21 @@ class Uplink:
         """The seconds that are added to timeouts in a cloud with many zones; 0 in a small cloud."""
         return self._slack_s
 
-    async def _turn_to_start(self) -> None:
+    async def _stagger_start(self) -> None:
         """Delay the first requests by a random time if the cloud is large and a trial request to the registry is slow.
 
         A slow response suggests that many zones are starting at once.
         """
         if self._start_at is None and self._slack_s:
-            async with self._knocking:
+            async with self._start_lock:
                 if self._start_at is None:
-                    self._start_at = await self._knock() + age_now()
+                    self._start_at = await self._choose_start_delay_s() + age_now()
         if self._start_at is None:
             self._start_at = float("-inf")
         elif (wait_s := self._start_at - age_now()) > 0:
             await asyncio.sleep(wait_s)
 
-    async def _knock(self) -> float:
+    async def _choose_start_delay_s(self) -> float:
         """Send a trial request, and return how many seconds to wait before connecting: 0 unless it was slow."""
         began = age_now()
         with suppress(errors.RegistryError):
@@ -254,7 +254,7 @@ class Uplink:
 
     async def probe(self, status: StatusSource | None = None) -> None:
         """Register the gateway, then send heartbeats with a report built from `status`. Runs until cancelled."""
-        await self._turn_to_start()
+        await self._stagger_start()
         while True:
             if self._unanswered_since is None:
                 self._unanswered_since = age_now()
@@ -262,13 +262,13 @@ class Uplink:
                 deadline_s = self._beat_max_s()
                 # Not `asyncio.timeout`: the round trip may be measured only during this heartbeat.
                 async with IdleTimeout(partial(self.paths.extend_deadline, deadline_s + (0 if self.up else _REASON_S))):
-                    await self._beat(deadline_s, status)
+                    await self._register_and_heartbeat(deadline_s, status)
                 self._unanswered_since = None
-                self._settle(None)
+                self._record_heartbeat_result(None)
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
                     self._report_retired()
-                self._settle(_describe_failed_heartbeat(error))
+                self._record_heartbeat_result(_describe_failed_heartbeat(error))
             await asyncio.sleep(self._next_beat_s())
 
     def _next_beat_s(self) -> float:
@@ -297,7 +297,7 @@ class Uplink:
         deadline_s = self._limits.heartbeat_deadline_s
         return deadline_s + min(2 * self.round_trip_s, deadline_s) + self._pause_s
 
-    async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
+    async def _register_and_heartbeat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
             zone = self._config.zone
             gateway = self._config.gateway
@@ -317,7 +317,7 @@ class Uplink:
 
         The leader responds, but a follower or observer may do so if `is_regular` is set.
         """
-        asked = age_now()
+        sent_at = age_now()
         zone = self._config.zone
         gateway = self._config.gateway
         # After a failure the leader decides whether the link is down. But it can't take all zones of a lost follower.
@@ -329,7 +329,7 @@ class Uplink:
         if "zones" in lease:
             self.expect_zones(lease["zones"])
             self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
-        self.round_trip_s = age_now() - asked
+        self.round_trip_s = age_now() - sent_at
         level = lease.get("level", 1)
         if "relay" not in lease:
             self.level = level
@@ -341,16 +341,16 @@ class Uplink:
         position = (state["epoch"], state["revision"])
         self.cluster_id = state.get("cluster_id")
         for listener in self._on_position:
-            listener(position, age_now() - asked + state["staleness_s"])
+            listener(position, age_now() - sent_at + state["staleness_s"])
         return position
 
-    def _settle(self, error: str | None) -> None:
-        was = self.up
+    def _record_heartbeat_result(self, error: str | None) -> None:
+        was_up = self.up
         self._failures = 0 if error is None else self._failures + 1
         self.last_error = error
         # Register again after every failure on a link that is down: the registry may have been restored meanwhile.
         self._registered = self._registered and self.up
-        if was != self.up:
+        if was_up != self.up:
             if self.up:
                 logger.info("uplink is up", extra=STATE_CHANGE)
             else:
@@ -403,7 +403,7 @@ class Uplink:
     async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
         """Fetch the deletion status of each image from the registry, in the order of `images`."""
         with _translated():
-            return [answer["fate"] for answer in await self._client.deletion_statuses(images)]
+            return [status["fate"] for status in await self._client.deletion_statuses(images)]
 
     async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
         """Fetch the registry's facts that decide whether each of this zone's copies may be deleted, in the order of
@@ -412,8 +412,8 @@ class Uplink:
         with _translated():
             zone = self._config.zone
             with suppress(errors.NotFound):  # a registry of an older release
-                found, epoch = await self._client.standings(zone, cast("list[Any]", copies))
-                return [cast("CopyStanding", {**answer, "epoch": epoch}) for answer in found]
+                results, epoch = await self._client.standings(zone, cast("list[Any]", copies))
+                return [cast("CopyStanding", {**standing, "epoch": epoch}) for standing in results]
             named = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
             statuses = await self._client.deletion_statuses(named)
             return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
@@ -460,8 +460,8 @@ class Uplink:
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
         """Look up in the registry which image owns each data key. Keys without an image are omitted from the result."""
         with _translated():
-            found = await self._client.images_with_data(keys)
-            return {key: image for key, image in zip(keys, found, strict=True) if image is not None}
+            owners = await self._client.images_with_data(keys)
+            return {key: image for key, image in zip(keys, owners, strict=True) if image is not None}
 
     async def set_places(
         self, places: Mapping[str, list[str] | None], others: list[str]
@@ -534,7 +534,7 @@ class Uplink:
 
         One peer is not enough, because a compromised peer would omit its own revocation.
         """
-        await self._turn_to_start()
+        await self._stagger_start()
         deadline_s = self._limits.uplink_deadline_s + self._slack_s
         return await self._client.revocations_of_all(deadline_s, spare_leader=spare_leader)
 
@@ -544,19 +544,22 @@ class Uplink:
         """
         refused = {}
         with _translated():
-            there = {(one.role, one.name): one.issued_until for one in await self._client.revocations()}
-            for one in known:
-                if there.get((one.role, one.name), 0) >= one.issued_until:
+            registered = {
+                (revocation.role, revocation.name): revocation.issued_until
+                for revocation in await self._client.revocations()
+            }
+            for revocation in known:
+                if registered.get((revocation.role, revocation.name), 0) >= revocation.issued_until:
                     continue
                 try:
-                    await self._client.revoke(one)
+                    await self._client.revoke(revocation)
                 except errors.RegistryError as error:
                     if isinstance(error, errors.Indefinite | errors.NotLeader | errors.NoQuorum):
                         raise
-                    refused[one] = error.message
+                    refused[revocation] = error.message
                 else:
-                    logger.warning("the registry was reminded that %s", one, extra=STATE_CHANGE)
-                    if one.name == self._config.gateway:
+                    logger.warning("the registry was reminded that %s", revocation, extra=STATE_CHANGE)
+                    if revocation.name == self._config.gateway:
                         self._registered = False
         return refused
 
@@ -618,7 +621,7 @@ class Uplink:
         """
         known = None if widened_from is None else FeedFilter(tenants=widened_from)
         after = str(wire.Cursor(*position))
-        await self._turn_to_start()
+        await self._stagger_start()
         # In a large cloud, the start of each zone would otherwise send several messages to every other.
         wanted = replace(self._wanted, quiet=True) if self._slack_s else self._wanted
         every_s = 1.0 if self._slack_s else 0.5
@@ -660,7 +663,7 @@ def _translated() -> Iterator[None]:
         raise FeedGone(str(error)) from error
     except errors.CertificateRevoked as error:  # no verdict on the request: it waits for a new certificate
         raise RegistryAway(f"{error.code}: {error.message}") from error
-    except _VERDICTS as error:
+    except _REFUSALS as error:
         malformed = isinstance(error, _MALFORMED)
         raise RegistryRefused(error.code, error.message, malformed=malformed) from error
     except errors.InternalError as error:

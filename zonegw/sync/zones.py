@@ -26,7 +26,7 @@ from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 logger = logging.getLogger(__name__)
 
 _KEY = b"zones"
-# The row with the registry's digest of the last list, and the `_mark` of the rows stored from that list.
+# The row with the registry's digest of the last list, and the `_hash_of_rows` of the rows stored from that list.
 _DIGEST_KEY = b"zones_digest"
 # A cache of the last decoded row, because decoding 5,000 zones takes milliseconds.
 _decoded: dict[bytes | None, dict[str, list[str]]] = {}
@@ -52,7 +52,7 @@ def known_zones(txn: Txn) -> dict[str, list[str]]:
     return zones
 
 
-def _mark(txn: Txn) -> bytes:
+def _hash_of_rows(txn: Txn) -> bytes:
     """Return a hash of the stored zone rows, to detect that the changefeed or an older release has changed them."""
     retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
     return hashlib.sha256(retired + (txn.get("meta", _KEY) or b"")).digest()
@@ -63,12 +63,12 @@ class Zones:
 
     def __init__(self, store: Store, source: Source, limits: Limits, gateway: str = "") -> None:
         self._gateway = gateway
-        self._rivals: list[str] = []
+        self._other_gateways: list[str] = []
         self._serving: tuple[object, list[str]] = None, []
         self._store = store
         self._source = source
         self._limits = limits
-        self._doubted = asyncio.Event()
+        self._refresh_requested = asyncio.Event()
         # The list and the feed can overtake each other. These zones came from the feed since the list was last
         # requested:
         self._taken: dict[str, tuple[int, list[str]]] = {}  # version and endpoints
@@ -95,19 +95,19 @@ class Zones:
         """Fetch the list of zones from the registry if it has changed, and store it."""
         self._taken = {}
         read = self._store.read()
-        digest, mark = read.row("meta", _DIGEST_KEY) or (None, None)
-        digest, answer = await self._source.directory(digest if mark == _mark(read) else None)
-        if answer is None:
+        digest, stored_hash = read.row("meta", _DIGEST_KEY) or (None, None)
+        digest, listed = await self._source.directory(digest if stored_hash == _hash_of_rows(read) else None)
+        if listed is None:
             return
-        self._listed_versions = {name: _version(zone) for name, zone in answer.items()}
+        self._listed_versions = {name: _version(zone) for name, zone in listed.items()}
         known: dict[str, list[str]] = {}
         retired = []
-        for name, zone in answer.items():
+        for name, zone in listed.items():
             with skipped(f"zone {name}"):
                 known[name] = _endpoints(zone)
                 if "retired" in zone:
                     retired.append(name)
-                self._warn_of_rivals(name, zone.get("gateways") or {})
+                self._warn_of_other_gateways(name, zone.get("gateways") or {})
         newer = {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
         is_as_listed = all(known.get(name) == urls for name, urls in newer.items())
         known |= newer
@@ -116,22 +116,22 @@ class Zones:
             if (known, retired) != (txn.row("meta", _KEY), zone_end.retired_zones(txn)):
                 txn.put_row("meta", _KEY, known)
                 zone_end.set_retired_zones(txn, retired)
-            txn.put_row("meta", _DIGEST_KEY, (digest if is_as_listed else None, _mark(txn)))
+            txn.put_row("meta", _DIGEST_KEY, (digest if is_as_listed else None, _hash_of_rows(txn)))
         await self._store.durable()
 
-    def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
+    def _warn_of_other_gateways(self, zone: str, gateways: dict[str, Any]) -> None:
         """Log a warning if other gateway names are registered for this gateway's zone.
 
         The registry can't determine whether those gateways still run, or are earlier names of this gateway.
         """
-        rivals = sorted({name for name, one in gateways.items() if not one.get("revoked")} - {self._gateway})
-        if self._gateway in gateways and rivals != self._rivals:
-            self._rivals = rivals
+        others = sorted({name for name, gateway in gateways.items() if not gateway.get("revoked")} - {self._gateway})
+        if self._gateway in gateways and others != self._other_gateways:
+            self._other_gateways = others
             logger.warning(
                 "zone %s has had other gateways: %s. If one still runs, no balancer may spread clients over it and "
                 "this one, since they share neither queue nor data; `zonegw group init` makes a group that does",
                 zone,
-                ", ".join(rivals),
+                ", ".join(others),
             )
 
     def take(self, txn: Txn, zone: Any) -> None:
@@ -147,24 +147,24 @@ class Zones:
                 txn.put_row("meta", _KEY, known | {name: endpoints})
             if "retired" in zone and name not in zone_end.retired_zones(txn):
                 self.refresh_soon()
-            self._warn_of_rivals(name, zone.get("gateways") or {})
+            self._warn_of_other_gateways(name, zone.get("gateways") or {})
 
     def _is_listed(self, name: str, version: int) -> bool:
         return 0 < version <= self._listed_versions.get(name, 0)
 
     def refresh_soon(self) -> None:
         """Schedule a fetch of the full zone list, for cases in which the changefeed doesn't suffice."""
-        self._doubted.set()
+        self._refresh_requested.set()
 
     async def run(self, feed_is_current: Callable[[], bool]) -> None:
         """Refresh the zone list at start, after `refresh_soon`, and periodically. Runs until cancelled."""
         while True:
-            self._doubted.clear()
+            self._refresh_requested.clear()
             try:
                 await self.refresh()
                 for _ in range(FEED_TRUSTED_PERIODS):
                     await self._wait(self._limits.zones_refresh_s)
-                    if self._doubted.is_set() or not feed_is_current():
+                    if self._refresh_requested.is_set() or not feed_is_current():
                         break
             except (RegistryAway, RegistryRefused, StorageFull):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
@@ -172,7 +172,7 @@ class Zones:
     async def _wait(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._doubted.wait()
+                await self._refresh_requested.wait()
 
 
 def _version(zone: Any) -> int:
@@ -181,11 +181,11 @@ def _version(zone: Any) -> int:
 
 
 def _endpoints(zone: dict[str, Any]) -> list[str]:
-    found = []
+    endpoints = []
     for name, gateway in (zone.get("gateways") or {}).items():
         endpoint = gateway.get("endpoint")
         if endpoint and INTERZONE_URL.fullmatch(endpoint):
-            found.append(endpoint)
+            endpoints.append(endpoint)
         elif endpoint:
             logger.warning("the endpoint %r of gateway %s is not used: it must be https://HOST:PORT", endpoint, name)
-    return list(dict.fromkeys(found))  # a gateway may have had other names
+    return list(dict.fromkeys(endpoints))  # a gateway may have had other names

@@ -205,7 +205,7 @@ def test_the_retry_of_a_service_after_a_restart_of_the_gateway_is_refused(cloud,
             cloud.cluster.kill(gateway)
             cloud.cluster.start_and_wait(gateway)
             pipe.write(os.urandom(5 << 20))
-        with pytest.raises(Refused, match="only the rest of its file"):
+        with pytest.raises(Refused, match="a truncated retry"):
             uploading.result()
     assert status_of(cloud, image) == "queued"
 

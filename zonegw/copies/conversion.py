@@ -65,15 +65,19 @@ class Conversion:
         Raises BadRequest, Conflict or Degraded.
         """
         if store not in self._own.pack_stores:
-            raise BadRequest(f"no store {store!r:.80} can be converted; there are: {', '.join(self._own.pack_stores)}")
+            raise BadRequest(
+                f"store {store!r:.80} can't be converted; these stores can: {', '.join(self._own.pack_stores)}"
+            )
         if self.progress is None or not self.progress.is_running:
             self._check_connected()
             if store in self._own.deduplicating and not self._own.deduplicates(store):
-                raise Conflict("a gateway of this group may have an earlier release: upgrade all, and try again")
+                raise Conflict(
+                    "a gateway of this group may have an earlier release: upgrade all gateways, and try again"
+                )
             self.progress = Progress(store, self._own.deduplicates(store))
             self._wanted.put_nowait(self.progress)
         if self.progress.store != store:
-            raise Conflict(f"store {self.progress.store} is being converted: wait for its end")
+            raise Conflict(f"store {self.progress.store} is being converted: wait until that has finished")
         return self.progress
 
     def _check_connected(self) -> None:
@@ -138,7 +142,7 @@ class Conversion:
         request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=images.limits.registry_wait_max_s)
         self._check_connected()
         if (data := await self._reader.find(old)) is None:
-            raise DataUnavailable("its data in this store are damaged or missing")
+            raise DataUnavailable("the image's data in this store are corrupt or missing")
         async with self._ingest.arrival() as arrival:
             with self._store.transaction(grows=True) as txn:
                 self._arrivals.begin(txn, arrival.ticket, target, UploadRow(uuid=uuid))
@@ -146,9 +150,9 @@ class Conversion:
             arrival.grant = Grant(target, dict(image))
             new = await arrival.write(self._counted(data, progress), "conversion", data.size)
             if new["sha512"] != old["sha512"]:
-                raise DataUnavailable("its data in this store are damaged")
+                raise DataUnavailable("the image's data in this store are corrupt: they don't match their hash")
             if (current := self._image_with_location(uuid, old)) is None:
-                raise Conflict("its data were deleted meanwhile")
+                raise Conflict("the image's copy in this store was deleted during the conversion")
             with self._store.transaction() as txn:
                 images.check_changeable(txn, current)
                 self._arrivals.finish(txn, arrival.ticket)

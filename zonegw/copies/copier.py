@@ -133,7 +133,10 @@ class Copier:
         for lost in own_locations:
             # Don't fetch data again that were only missing because their disk was not mounted.
             if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
-                raise DataUnavailable(f"its data are back in store {name}, which the registry will learn soon")
+                raise DataUnavailable(
+                    f"no copy is made: the image's lost data have reappeared in store {name}, "
+                    "which the registry will learn soon"
+                )
         project = image["owner"] or ""
         needs_slot = request is None and (uuid, name) not in copying.running
         if needs_slot:
@@ -282,7 +285,7 @@ class Copier:
                     break
             await asyncio.sleep(_FEED_POLL_S)
         else:
-            raise NotFound(f"this zone knows of no data of that image in zone {zone}")
+            raise NotFound(f"this zone's catalogue lists no copy of the requested image in zone {zone}")
         copy = _Copy(uuid, self._own.chosen(store).name, is_urgent=True)
         async with self._write_from_nearest(copy, image, write) as (placed, _):
             return placed
@@ -331,7 +334,11 @@ class Copier:
                 await journal.flush()
             yield placed, pull.received.total()
         except NotAsListed as error:
-            logger.warning("image %s is copied again, and compared with its sha512: %s", copy.uuid, error.cause)
+            logger.warning(
+                "copying image %s by its list of chunks failed; it is copied again and compared with its sha512: %s",
+                copy.uuid,
+                error.cause,
+            )
             await journal.discard()
             copy.reads_all = True
             raise _NextSource(error.message) from None

@@ -91,7 +91,7 @@ class Doubts:
                 await self._link.set_doubts(*report)
                 sent = due
             except (RegistryAway, RegistryRefused) as error:
-                logger.warning("the registry can't be told what this zone doubts of its copies: %s", error)
+                logger.warning("can't send this zone's health report to the registry, will retry: %s", error)
                 await asyncio.sleep(self._store.limits.retry_delay_max_s)
 
     def _report(self) -> _Report | None:

@@ -110,7 +110,9 @@ class Findings:
                 txn.put_row("meta", _ROWS + server, row)
                 txn.put_row("meta", _UNSENT + server, True)
             if count > SERVERS_MAX:
-                raise StorageFull(f"a zone keeps findings of at most {SERVERS_MAX} servers; back up fewer projects")
+                raise StorageFull(
+                    f"a zone stores backup results of at most {SERVERS_MAX} servers; back up fewer projects"
+                )
             txn.put_row("meta", _COUNT, count)
             # The start of the very first run is recorded too, so that the alert also fires if no run ever ends.
             if run == "ended" or (run == "began" and txn.get("meta", _RUN) is None):
@@ -133,7 +135,7 @@ class Findings:
             try:
                 await self._send()
             except (RegistryAway, RegistryRefused) as error:
-                logger.warning("the findings of the backup run have not reached the registry yet: %s", error)
+                logger.warning("can't send the results of the backup run to the registry, will retry: %s", error)
                 await asyncio.sleep(self._store.limits.retry_delay_max_s)
 
     async def _review(self, epoch: int) -> None:

@@ -77,7 +77,7 @@ class HeldImages:
         errors = [error for _, why, error in self._lacking() if why == "no_space" and error]
         if not errors:
             return None
-        return f"no space for {len(errors)} of them: {errors[0]}. Add space, or hide or delete old builds"
+        return f"no space for {len(errors)} public images: {errors[0]}. Add space, or hide or delete old builds"
 
     def details(self) -> dict[str, Any]:
         """Return the operators' report on public images: missing data, duplicate names, stand-ins and withdrawals."""
@@ -157,7 +157,9 @@ class HeldImages:
                 await link.report_holdings(due[0])
                 sent = due
             except (RegistryAway, RegistryRefused) as error:
-                logger.warning("the registry can't be told which public images this zone holds: %s", error)
+                logger.warning(
+                    "can't report to the registry which public images this zone holds, will retry: %s", error
+                )
                 await asyncio.sleep(db.config.limits.retry_delay_max_s)
 
 

@@ -52,7 +52,7 @@ class KeptBounds:
         more = f" and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
         return (
             f"no further copies are made for {', '.join(named[:_NAMED_MAX])}{more}, until retained copies of deleted "
-            "images have gone; `zonegw data deleted purge --project ID` removes them now"
+            "images expire; `zonegw data deleted purge --project ID` removes them now"
         )
 
     async def admits(self, image: Image, store: str | None) -> bool:
@@ -77,11 +77,11 @@ class KeptBounds:
         are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
         if are_few and size <= 2 * max(copy.size for copy in last):
             taken -= kept.last_bytes
-        usage = f"{taken / 2**20:,.0f} MiB are kept"
+        usage = f"{taken / 2**20:,.0f} MiB are retained"
         target = self._blobs.own_stores.chosen(store)
         coming = min(size, taken)  # a deduplicating store may need far less than the size
         if kept.images >= IMAGES_MAX:
-            return f"{kept.images} images are kept, which is the most"
+            return f"{kept.images} deleted images are retained, which is the limit"
         if not taken:
             return None
         if isinstance(target, FilesystemStore):
@@ -89,7 +89,7 @@ class KeptBounds:
                 target.max_bytes - target.used_bytes, target.free_bytes - self._db.config.limits.disk_reserve_bytes
             )
             if taken + coming >= _FREE_SPACE_FACTOR * (free - coming):
-                return f"{usage}, and store {target.name} has {max(0, free) / 2**20:,.0f} MiB left for all"
+                return f"{usage}, and store {target.name} has {max(0, free) / 2**20:,.0f} MiB left for all projects"
         limit = await self._limit_bytes(image)
         if taken >= limit:
             return f"{usage} of at most {limit / 2**20:,.0f}; set [deletion] kept_max_bytes for more"

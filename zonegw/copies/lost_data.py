@@ -93,7 +93,7 @@ class LostData:
         """
         hangs = (store.disk.problem for store in self._own.files())
         removed = (
-            f"data store {name} has data of images, but is not in zonegw.toml: put it back"
+            f"data store {name} has data of images, but is not in zonegw.toml: configure it again"
             for name in self._in_doubt[FILES]
             if not self._own.has(name)
         )
@@ -349,7 +349,7 @@ class LostData:
         try:
             found = await self._own.find_in(name, location["key"])
         except GatewayError as error:
-            logger.warning("data store %s can't be asked for its data now: %s", name, error)
+            logger.warning("data store %s can't be checked for lost data now: %s", name, error)
             del stores[name]
             return None
         if found is not None and location["status"] == "active":  # a store that has changed is searched at full speed
@@ -412,7 +412,9 @@ class LostData:
             results = await asyncio.gather(*setting, return_exceptions=True)
             for (uuid, _), result in zip(part, results, strict=True):
                 if isinstance(result, GatewayError):
-                    logger.warning("the registry can't be told of the data of image %s: %s", uuid, result)
+                    logger.warning(
+                        "can't report the lost or restored data of image %s to the registry: %s", uuid, result
+                    )
                     is_reported = False
                 elif isinstance(result, BaseException):
                     raise result
@@ -447,7 +449,7 @@ class LostData:
         try:
             return await self._repair(image, cast("StoredLocation", location | {"sha512": sha512}))
         except GatewayError as error:
-            logger.info("lost data of image %s can't be brought back now: %s", uuid, error)
+            logger.info("lost data of image %s can't be restored now: %s", uuid, error)
             return False
 
     async def _repair(self, image: Image, lost: StoredLocation) -> bool:
@@ -474,10 +476,10 @@ class LostData:
                 if not images.is_connected or has_copy(image, own.zone, store):
                     return False
                 await self._copier.bring(uuid, store, caches=caches)
-                logger.warning("the lost data of image %s are back", uuid)
+                logger.warning("the lost data of image %s were restored", uuid)
                 return True
             await self._copier.put_back(image, lost, caches, is_damaged=is_damaged)
-            logger.warning("the lost data of image %s are back", uuid)
+            logger.warning("the lost data of image %s were restored", uuid)
             with images.store.transaction() as txn:
                 owners.note_checked(txn, key, lost["sha512"], is_damaged=False)
                 if manifests.get(txn, key) is not None:

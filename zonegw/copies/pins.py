@@ -132,7 +132,10 @@ class Pins:
         body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
         async with aclosing(body):
             await copier.keep(image, body)
-        logger.warning("image %s had no copy left: its pinned data are a copy in this zone now", image["uuid"])
+        logger.warning(
+            "image %s had no copy left: its pinned data were copied from the cache into this zone's store",
+            image["uuid"],
+        )
         return True
 
     def make_room(self, size: int, superseded: list[str]) -> None:

@@ -383,12 +383,12 @@ class Prefetch:
         if not self._is_wanted(image):
             return None
         if size is None:
-            raise Conflict("the registry has no size for it")
+            raise Conflict("the registry has no size for the image, so its data can't be fetched")
         if await self._pins.rescue(copier, image):
             return None
         if target and target.place is Place.PREFETCHED_COPY:
             if self._is_superseded(uuid) and prefetched.get(self._store.read(), uuid):
-                raise StorageFull("it has given up its space")
+                raise StorageFull("this superseded image was evicted to free space, and is not prefetched again")
             try:
                 async with self.spare.space_for(image, target.store, self._replaced.get(uuid, 0), copier):
                     if attempt.why == "no_space" or self._link.up:
@@ -418,7 +418,7 @@ class Prefetch:
         known = self._cached.get(uuid)
         if target.place is Place.CACHE:
             if not ((known and known.asked) or self._cache.has_room(size)):
-                raise StorageFull("the cache has no free room for it (limits.data_cache_max_bytes)")
+                raise StorageFull("the data cache has no free space for the image (limits.data_cache_max_bytes)")
         elif not self._cached.is_pinned(uuid):
             self._pins.make_room(size, [] if self._is_superseded(uuid) else self._superseded)
             try:

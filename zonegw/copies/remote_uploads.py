@@ -44,7 +44,7 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-_FULL = "too much data of your zone here belong to no image yet: try again when they are registered"
+_FULL = "the target zone holds too many uploads from your zone that no image owns yet: try again later"
 _RECOUNT_S = 1.0
 _HOUR_US = 3_600_000_000
 
@@ -107,11 +107,11 @@ class RemoteUploads:
         A failure leaves nothing behind. Raises StorageFull if that zone has too much data here that no image owns.
         """
         if not _is_uuid(uuid):
-            raise BadRequest("the request does not name the image that the data are of")
+            raise BadRequest("the request does not name the image that the data belong to")
         target = self._own.chosen(store)
         names = [key, f"{key}.manifest"] if self._own.may_have_manifests(target.name) else [key]
         if any([await target.size(name) is not None for name in names]):
-            raise Conflict("there are data under this key already")
+            raise Conflict("the store already has data under the key of this upload")
         arrived: Counter[str] = Counter()
         async with self._ingest.arrival(key) as arrival:
             allowance = (await arrival.begin(BeginDeposit(arrival.ticket, zone, uuid, target.name))).allowance
@@ -153,7 +153,7 @@ class RemoteUploads:
             if not fits:
                 raise self._full(row["from"])
         if owners.owner(self._store.read(), key) is None:
-            raise Conflict("the sender has withdrawn these data")
+            raise Conflict("the sending zone has withdrawn this upload")
 
     def _recount(self) -> None:
         """Recount, for each sending zone, the uploads that no image owns and their bytes.
@@ -187,7 +187,11 @@ class RemoteUploads:
             yield piece
 
     def _full(self, zone: str) -> StorageFull:
-        logger.warning("zone %s has too much data here that no image owns: limits.remote_uploads_max_bytes", zone)
+        logger.warning(
+            "refused an upload from zone %s: it has too much data here that no image owns "
+            "(limits.remote_uploads_max_bytes, limits.remote_uploads_max)",
+            zone,
+        )
         return StorageFull(_FULL)
 
     async def run(self) -> None:
@@ -246,9 +250,9 @@ class RemoteUploads:
             if row is None:
                 raise self._missing_upload_error(txn, key)
             if row["from"] != zone:
-                raise Forbidden("another zone put these data here")
+                raise Forbidden("the upload can't be withdrawn: another zone has sent it")
             if self._is_owned(txn, row, key) or owners.owner(txn, key) not in (None, row["uuid"]):
-                raise Conflict("an image owns these data")
+                raise Conflict("the upload can't be withdrawn: an image owns its data")
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), placed_by=zone)
         self._garbage.note_withdrawn([key])  # the sender has already checked with the registry
 
@@ -263,7 +267,7 @@ class RemoteUploads:
         come.
         """
         if txn.get("uploads", key.encode()) is not None:
-            return DataUnavailable("the data are still coming in; ask again")
+            return DataUnavailable("the upload can't be withdrawn while it is still running: try again")
         self._withdrawn[key] = None
         while len(self._withdrawn) > self._limits.withdrawn_keys_max:
             self._withdrawn.popitem(last=False)

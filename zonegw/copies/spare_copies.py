@@ -122,7 +122,7 @@ class SpareCopies:
         # In a store other than a file system, the upload that needed the space has failed, and its client may retry.
         may_return = not has_files and time.monotonic() < freed_at + self._limits.prefetch_scan_s
         if self._giving_way.locked() or (key and (may_return or arrivals.of_object(self._store.read(), key))):
-            raise StorageFull(f"an upload needs the space in store {name}")
+            raise StorageFull(f"prefetch is paused, because an upload needs the space in store {name}")
         self._coming[uuid] = name, size, copier
         try:
             missing_bytes = self._excess(name, replaced)

@@ -142,7 +142,7 @@ class CopySteps:
             self._arrivals.take_back(txn, step.ticket)
             image = self._image_to_copy(txn, step.uuid, step.store, step.is_prefetched)
             if self._arrivals.is_writing(txn, step.uuid, step.store):
-                raise CopyNotNeeded(f"store {step.store} is getting the image already")
+                raise CopyNotNeeded(f"store {step.store} is already receiving a copy of the image")
             self._arrivals.begin(
                 txn, step.ticket, target, UploadRow(uuid=step.uuid, is_copy=True, is_prefetched=step.is_prefetched)
             )

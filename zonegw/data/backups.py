@@ -139,7 +139,7 @@ class Backups:
                 or recovery_points.server_of(trashed["image"]) is None
                 or not images.lists(who, trashed["image"])
             ):
-                raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")
+                raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60}")
             require_owner(_RULE, who, trashed["image"])
             trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)
         await images.store.durable()

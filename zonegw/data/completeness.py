@@ -30,8 +30,8 @@ class MaybeARest(Conflict):
 
     def __init__(self) -> None:
         super().__init__(
-            "An earlier upload to this image failed, and these data may be only the rest of its file; nothing was kept "
-            f"of them. Create a new image; or send the whole file, or another one, {_SEND_SIZE}"
+            "An earlier upload to this image failed, and these data may be a truncated retry, so they were discarded. "
+            f"Create a new image, or send a complete file {_SEND_SIZE}"
         )
 
 
@@ -57,7 +57,7 @@ def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]
     if not size or not is_snapshot(image) or (image["disk_format"], image["container_format"]) != ("raw", "bare"):
         return None
     if size % SECTOR_BYTES:
-        return f"{size} bytes are not whole sectors"
+        return f"{size} bytes are not a whole number of sectors"
     least = image["min_disk"]
     if not least or (size % GIB == 0 and size >= least * GIB):
         return None
@@ -65,7 +65,7 @@ def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]
         base = find(str(UUID(image["properties"].get("base_image_ref", ""))))
         if base is not None and 0 <= size - (base["virtual_size"] or base["size"] or 0) < SECTOR_BYTES:
             return None
-    return f"it has {size} bytes, but its server's disk has whole GiB, and at least {least}"
+    return f"it has {size} bytes, but the size of its server's disk is a whole number of GiB, and at least {least} GiB"
 
 
 def incomplete(why: str) -> BadRequest:

@@ -317,7 +317,8 @@ class ImageData:
                     return await self._reader.open(image)
         zone = self._own.zone
         raise BadRequest(
-            f"no data store of zone {zone} has data at {url!r:.200}, and none refers to data elsewhere: upload them"
+            f"no data store of zone {zone} has data at {url!r:.200}, and external locations are not supported: "
+            "upload the data"
         )
 
     def _url(self, location: Location) -> str:

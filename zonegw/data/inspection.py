@@ -64,7 +64,7 @@ _NOT_RAW_FOR_CINDER = {"qcow2", "qed", "vdi", "vhd", "vhdx", "vmdk"}
 NAMES = {"gpt": "raw with a partition table", "luks": "raw and encrypted (LUKS)"}
 # The safety checks of these inspectors concern no danger: an unusual partition table, a version of LUKS.
 UNCHECKED = ("gpt", "luks")
-UNREADABLE = "their header can't be read; they are damaged or manipulated"
+UNREADABLE = "their header can't be read; they are corrupt or manipulated"
 # What a failed safety check means, and what to do.
 REASONS = {
     "backing_file": "they name a backing file; flatten them with `qemu-img convert -O qcow2`",
@@ -99,14 +99,14 @@ class Vhdx(VHDXInspector):
 
     def _find_meta_region(self) -> CaptureRegion:
         if (found := super()._find_meta_region()) is None:
-            raise ImageFormatError("no metadata region")
+            raise ImageFormatError("the VHDX has no metadata region")
         return found
 
     def _find_meta_entry(self, desired_guid: str) -> CaptureRegion | None:
         found = super()._find_meta_entry(desired_guid)
         table = self.region("metadata").data
         if found is None and len(table) >= 32 and len(table) >= 32 * (1 + struct.unpack("<H", table[10:12])[0]):
-            raise ImageFormatError("no such metadata")
+            raise ImageFormatError("the VHDX's metadata table lacks a required entry")
         return found
 
 
@@ -332,7 +332,7 @@ def _check_match(disk_format: str, found: set[str]) -> None:
         raise BadRequest(
             f"The data are not {disk_format}, as disk_format says: set disk_format to what they are (raw, where they "
             f"have no format), or convert them with `qemu-img convert`; nothing was kept of them. If the client has "
-            f"repeated a failed upload, they may be only the rest of its file"
+            f"repeated a failed upload, they may be a truncated retry"
         )
 
 

@@ -82,7 +82,10 @@ class LateHashes:
                 self._adopted.clear()
             elif level and not has_warned:
                 has_warned = True
-                logger.warning("adopted data get their hashes at feature level %d: run `raftreg level raise`", LEVEL)
+                logger.warning(
+                    "hashing image data that were adopted in place needs feature level %d: run `raftreg level raise`",
+                    LEVEL,
+                )
 
     async def _work(self, waiting: set[str]) -> None:
         clock = asyncio.get_running_loop().time
@@ -118,7 +121,7 @@ class LateHashes:
                     self._add(key, found)
                     await self._store.durable()
         except (GatewayError, OSError) as error:
-            logger.warning("the hashes of data %s are put off: %s", key, error)
+            logger.warning("can't add the missing hashes of data key %s now, will retry: %s", key, error)
             return False
         return True
 
@@ -174,6 +177,11 @@ class LateHashes:
             owners.expect(txn, key, value if algorithm == "sha512" else None)
             owners.note_checked(txn, key, sha512, is_damaged=is_damaged)
             if is_damaged:
-                logger.error("data %s lack the %s of image %s; they are withheld", key, algorithm, image["uuid"])
+                logger.error(
+                    "the data with key %s don't match the %s of image %s, and are marked corrupt",
+                    key,
+                    algorithm,
+                    image["uuid"],
+                )
             else:
                 self._images.append_hashes(txn, image, {**location, "md5": computed["md5"], "sha512": sha512})

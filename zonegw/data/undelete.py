@@ -70,7 +70,7 @@ class Undelete:
             own = [location for location in own if not owners.is_damaged(txn, location["key"])]
             if not own:
                 raise Conflict(
-                    f"the data of image {uuid} are damaged here: undelete it in another zone, or save what is left of "
+                    f"the data of image {uuid} are corrupt here: undelete it in another zone, or save what is left of "
                     "a deduplicated image with `zonegw data extract`"
                 )
             image, position = self._create(txn, trashed["image"], [_own(location) for location in own])

@@ -173,7 +173,7 @@ class CopyOwners:
         if unchecked:
             return (
                 f"this zone holds copies for the projects {named(unchecked)}, which are not in [auth.projects], and "
-                f"can't ask whether its Keystone has them: {self._refusal}. If all zones share one Keystone, set "
+                f"can't check whether its Keystone has them: {self._refusal}. If all zones share one Keystone, set "
                 "auth.keystone.check_owners = false"
             )
         return None

@@ -161,12 +161,12 @@ class Keystone:
             reason = refused_certificate(error) if isinstance(error, aiohttp.ClientConnectorCertificateError) else ""
             reason = reason or shared_resolver().explain(address_of(self._config.url)[0], error)
             if self.problem != reason:
-                logger.error("Keystone at %s can't be asked about tokens: %s", self._config.url, reason)
+                logger.error("Keystone at %s can't validate tokens: %s", self._config.url, reason)
             self.problem = reason
             self._retry_at = self._clock() + self._config.retry_s
             raise KeystoneAway(reason) from error
         if self.problem is not None:
-            logger.warning("Keystone answers again")
+            logger.warning("Keystone responds again")
             self.problem = None
         return found
 
@@ -178,16 +178,16 @@ class Keystone:
                 found = await self._request_validation(token, own, params)
             except (TooLong, msgspec.DecodeError) as error:
                 await self._check_health(own)
-                raise Forbidden(f"what Keystone says about the token can't be read: {cause_of(error)}") from error
+                raise Forbidden(f"Keystone's response about the token can't be read: {cause_of(error)}") from error
             if not isinstance(found, int):
                 return found
             if found in _INVALID_TOKEN_STATUSES:
                 return None
             if found != 401:
                 await self._check_health(own)
-                raise Unavailable(f"Keystone can't check this token: it answered {found}", retry_after_s=1)
+                raise Unavailable(f"Keystone can't check this token: it responded with status {found}", retry_after_s=1)
             if last:
-                raise ConnectionError("it answered 401")
+                raise ConnectionError("Keystone rejects the gateway's own token with status 401")
             if self._own_token == own:
                 self._own_token = None
         raise AssertionError("the second attempt returns or raises")
@@ -203,7 +203,7 @@ class Keystone:
                 return self._parse_token(await whole_body(response))
             if response.status == 403 and _RULE in await whole_body(response):
                 raise ConnectionError(
-                    f"it answered 403: the account of [auth.keystone] needs the right {_RULE.decode()}"
+                    f"Keystone responded with 403: the account of [auth.keystone] needs the right {_RULE.decode()}"
                 )
             return response.status
 
@@ -214,7 +214,7 @@ class Keystone:
         """
         found = await self._request_validation(own, own, {"nocatalog": "1"})
         if isinstance(found, int):
-            raise ConnectionError(f"it answered {found}")
+            raise ConnectionError(f"Keystone responded with {found} when validating the gateway's own token")
 
     async def as_system(self, *paths: str) -> list[bytes]:
         """GET each path with a system-scoped token, and return the response bodies. Raises KeystoneAway."""
@@ -256,9 +256,9 @@ class Keystone:
             if response.status in (401, 403):
                 if response.status == 401 and self._own_token == token:
                     self._own_token = None
-                raise PermissionError(f"it answered {response.status} to GET projects/ID")
+                raise PermissionError(f"Keystone responded with {response.status} to GET projects/ID")
             if response.status not in (200, 404):
-                raise ConnectionError(f"it answered {response.status} to GET projects/ID")
+                raise ConnectionError(f"Keystone responded with {response.status} to GET projects/ID")
             return (
                 response.status == 200
                 and msgspec.json.decode(await whole_body(response), type=_ProjectResponse).project.enabled
@@ -282,7 +282,7 @@ class Keystone:
         headers = {"X-Auth-Token": token}
         async with self._http().get(f"{self._config.url}/{path}", headers=headers, allow_redirects=False) as response:
             if response.status != 200:
-                raise ConnectionError(f"it answered {response.status} to GET {path}")
+                raise ConnectionError(f"Keystone responded with {response.status} to GET {path}")
             return await whole_body(response, _LIMITS_MAX_BYTES)
 
     def _parse_token(self, body: bytes) -> SeenToken:

@@ -131,7 +131,7 @@ def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
         if not isinstance(rows, list) and rows not in ({}, ""):
             raise ConfigError('this is not a token file: it must be {"tokens": [...]}')
         if len(rows) > TOKENS_MAX:
-            raise ConfigError(f"it has more than {TOKENS_MAX} tokens")
+            raise ConfigError(f"the token file has more than {TOKENS_MAX} tokens")
         for name in sorted(document.keys() - {"tokens"}):
             warn(f"{name} is not a known key and is ignored; the only one is tokens")
         return _grants(rows)
@@ -147,7 +147,10 @@ def _grants(rows: Iterable[Any]) -> dict[str, Grant]:
             problems += error.problems
             continue
         if earlier := grants.get(_digest_in(row)):
-            warn(f"tokens[{number}] repeats a token, which gets only the roles and the time that both give: remove one")
+            warn(
+                f"tokens[{number}] repeats a token, which gets only the common roles and the earlier expiry: "
+                "remove one entry"
+            )
             who = static_identity(row["user"], row["project"], grant.identity.roles & earlier.identity.roles)
             grant = Grant(who, min(grant.ends_s, earlier.ends_s))
         grants[_digest_in(row)] = grant

@@ -23,7 +23,8 @@ EVERY = ""
 Limits = dict[str, dict[str, int]]
 _LISTS = ("registered_limits", "limits")
 _TRUNCATED = (
-    "Keystone lists only some of its limits, so others don't hold: raise list_limit in [unified_limit] of keystone.conf"
+    "Keystone lists only some of its limits, so the others are not enforced: "
+    "raise list_limit in [unified_limit] of keystone.conf"
 )
 
 
@@ -53,7 +54,7 @@ class _List(msgspec.Struct):
 
     def __post_init__(self) -> None:
         if self.services is None and self.registered_limits is None and self.limits is None:
-            raise ValueError("the answer has no list")
+            raise ValueError("Keystone's response has no list of services or limits")
 
 
 class UnifiedLimits:
@@ -98,7 +99,7 @@ class UnifiedLimits:
             limits, is_truncated = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
             if self.problem != str(error):
-                logger.warning("Keystone can't be asked for limits, so the last known ones hold: %s", error)
+                logger.warning("can't fetch the limits from Keystone, so the last known limits apply: %s", error)
             self.problem = str(error)
             self._has_failed = True
             return
@@ -148,7 +149,7 @@ class UnifiedLimits:
         if chosen and regions.isdisjoint({chosen, None}):
             return f"Keystone has no limits in region {chosen}, only in {named}: correct quotas.keystone_region"
         if not chosen and len(regions - {None}) > 1:
-            return f"Keystone has limits in the regions {named}, so the lowest hold: set quotas.keystone_region"
+            return f"Keystone has limits in the regions {named}, so the lowest apply: set quotas.keystone_region"
         if unknown := sorted({limit.resource_name for limit in limits}.difference(NAMES)):
             return f"Keystone's limit {unknown[0]} is ignored; {advice(unknown[0], NAMES)}"
         return None

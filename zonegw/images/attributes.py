@@ -98,7 +98,7 @@ def check_narrow(attributes: Mapping[str, Any], properties: Mapping[str, str], t
         raise BadRequest(f"a tag or the name of a property is empty: remove it, {OR_RAISE}")
     for name, formats in USUAL_FORMATS.items():
         if attributes[name] not in (None, *formats):
-            raise BadRequest(f"Invalid value '{attributes[name]}' for {name}: use a usual format, {OR_RAISE}")
+            raise BadRequest(f"Invalid value '{attributes[name]}' for {name}: use a standard Glance format, {OR_RAISE}")
 
 
 def _check_choice(name: str, value: Any, choices: tuple[str | None, ...]) -> None:

@@ -219,7 +219,7 @@ class Images(ImageWrites):
         self.policy.require("add_image", who, image | {"visibility": requested})
         self._authorize_visibility(who, image, requested)
         if not self.catalogue.shows(image):
-            raise Forbidden(f"This zone takes no images of project {image['owner']}: create it in another zone")
+            raise Forbidden(f"This zone doesn't serve project {image['owner']}: create the image in another zone")
         self._check_protected(who, (), properties, ())
 
     def _authorize_visibility(self, who: Identity, image: Access, wanted: Visibility) -> None:

@@ -135,7 +135,7 @@ class Metadefs:
             _check_new_owner(who, definition)
             with contextlib.suppress(Overtaken):
                 return await self._write(namespace, before, definition, action)
-        raise Conflict(f"Others are changing namespace {namespace}: try again")
+        raise Conflict(f"Other clients are changing namespace {namespace}: try again")
 
     async def delete(self, who: Identity, namespace: str) -> None:
         """Delete a namespace with all that is in it. Raises NotFound, Forbidden."""
@@ -157,11 +157,11 @@ class Metadefs:
         except RegistryRefused:  # no namespace can have such a name
             return None
         except RegistryAway as error:
-            raise Degraded("the registry did not answer: nothing was changed", cause=error) from error
+            raise Degraded("the registry did not respond: nothing was changed", cause=error) from error
 
     def _check_link(self) -> None:
         if not self._registry.up:
-            raise Degraded("the registry is away, so metadata definitions can be read but not changed")
+            raise Degraded("the registry is unreachable, so metadata definitions can be read but not changed")
 
     async def _write(
         self, namespace: str, before: Metadef | None, definition: Document | None, action: str = ""
@@ -174,7 +174,7 @@ class Metadefs:
         try:
             revision = await self._registry.set_metadef(namespace, definition, before["revision"] if before else 0)
         except RegistryAway as error:
-            raise OutcomeUnknown("the registry did not answer in time: read the namespace to see its state") from error
+            raise OutcomeUnknown("the registry did not respond in time: read the namespace to see its state") from error
         except RegistryRefused as refused:
             if refused.code == "conflict":
                 raise Overtaken(f"Namespace {namespace} exists already") from refused
@@ -253,7 +253,7 @@ def remove(definition: Document, part: str, name: str | None = None) -> None:
 def check_unprotected(definition: Document) -> None:
     """Raise Forbidden if the namespace is protected against deletion."""
     if definition.get("protected"):
-        raise Forbidden("The namespace is protected: neither it nor what is in it can be deleted")
+        raise Forbidden("The namespace is protected: neither it nor its contents can be deleted")
 
 
 def _set(definition: Document, part: str, new: list[Document]) -> None:

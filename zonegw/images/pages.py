@@ -30,7 +30,7 @@ _AFTER_ALL = b"\xff" * 25
 # How many images are read from one view of the catalogue before they are filtered.
 _READ_AHEAD = 32
 _READS_MAX = 3
-_TOO_FEW = "too few images match: filter by name or owner, or sort by another key"
+_TOO_FEW = "the list had to scan too many images to fill a page: filter by name or owner, or sort by another key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,7 +306,9 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
         scanned += 1
         current = value
         if scanned > limits.list_scan_max * limits.list_full_scans_max:
-            raise BadRequest(f"this order needs {scanned} or more images for one page: sort by another key first")
+            raise BadRequest(
+                f"this sort order must scan {scanned} or more images for one page: sort by another key first"
+            )
         if query.matches(shown) and images.lists(who, image):
             await candidates.add(image, shown, turn)
     found = await candidates.page(turn)
@@ -386,7 +388,7 @@ async def _by_first_key(
 def _first_key(query: ListQuery) -> tuple[SortKey, bool]:
     sort, reverse = query.sort[0]
     if sort == "number":
-        raise AssertionError("image numbers have an index")
+        raise AssertionError("a sort by image number must use its index, and never sorts in memory")
     return sort, reverse
 
 

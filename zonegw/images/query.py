@@ -228,7 +228,7 @@ def _number(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _zones(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     if value != "all":
-        raise BadRequest(f"{name} must be all, not {value!r:.60}; without it, the list is that of this zone")
+        raise BadRequest(f"{name} must be all, not {value!r:.60}; omit it to list only this zone's images")
     query.all_zones = True
 
 

@@ -49,7 +49,7 @@ class Remapping:
             for local, shared in self._projects.items():
                 async for uuid, reason in self._remap(local, shared):
                     left += 1
-                    problem = problem or f"{uuid} has {local}, but {reason}"
+                    problem = problem or f"image {uuid} keeps the project ID {local}, because {reason}"
             if problem:
                 problem = f"images with a local ID of [auth.projects] are hidden from its users ({left}): {problem}"
                 if problem != self.problem:
@@ -67,8 +67,9 @@ class Remapping:
             if image["home_zone"] != zone:
                 is_used_elsewhere = True
                 reason: str | None = (
-                    f"it belongs to zone {image['home_zone']}. Check that the line has the local ID on the left; then "
-                    f"add it in that zone too, or run `raftreg image update UUID --owner {shared}`"
+                    f"it belongs to zone {image['home_zone']}. Check that the entry in [auth.projects] has the local "
+                    "ID on the left; then add it in that zone too, or run "
+                    f"`raftreg image update UUID --owner {shared}`"
                 )
             else:
                 reason = await self._change(image["uuid"], local, shared)
@@ -85,7 +86,7 @@ class Remapping:
         images = self._images
         # Correcting the typo later would not give the images back.
         if (meant := keystone_form(shared)) not in (None, shared):
-            return f"the line has {shared!r}, which looks like a mistake: write {meant}"
+            return f"the entry in [auth.projects] has {shared!r}, which looks like a mistake: write {meant}"
         try:
             with images.store.transaction(grows=True) as txn:
                 if (image := images.catalogue.get(txn, uuid)) is None:
@@ -100,16 +101,18 @@ class Remapping:
                 await images.settle(image, position)
         except GatewayError as error:
             return error.message
-        logger.warning("image %s has project %s in place of %s now, by [auth.projects]", uuid, shared, local)
+        logger.warning("image %s now has project ID %s instead of %s, as [auth.projects] maps it", uuid, shared, local)
         return None
 
     def _check(self, txn: Txn, image: Image, changes: Changes) -> None:
         images = self._images
         images.check_changeable(txn, image)
         if not image.get("parked") and next(images.queue.parked_of(txn, image["uuid"]), None):
-            raise Conflict("the registry has refused a change of it: see `zonegw parked list`")
+            raise Conflict("the registry has refused a change of the image: see `zonegw parked list`")
         if image.get("imported"):  # a changed image would no longer follow Glance
-            raise Conflict("its import from Glance is not finished: repeat `zonegw glance import`, or finish it")
+            raise Conflict(
+                "the image's import from Glance is not finished: repeat `zonegw glance import`, or finish it"
+            )
         members = {**image["members"], **changes.set_members}
         if not images.catalogue.shows(cast("Image", {**image, **changes.set, "members": members})):
             raise Conflict("registry.tenants lacks the project's ID in the catalogue: add it")

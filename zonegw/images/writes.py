@@ -156,7 +156,7 @@ class ImageWrites(ImageReads):
     def check_same(before: Image, image: Image) -> None:
         """Raise Conflict if a different image has taken over the UUID since the upload to image `before` began."""
         if not overlay.same_create(before, image):
-            raise Conflict(f"image {image['uuid']} is another one than at the beginning of the upload")
+            raise Conflict(f"image {image['uuid']} was replaced by another image with the same ID during the upload")
 
     def check_numbers(self, txn: Txn) -> None:
         """Check that this zone has a free image number. Raises Unavailable."""
@@ -403,5 +403,5 @@ class ImageWrites(ImageReads):
             current is None or not {location["key"] for location in current["locations"]}.issuperset(keys)
         ):
             raise OutcomeUnknown(
-                "the image lacks these data: the registry has refused them, or they were deleted since"
+                "the image doesn't have the new data: the registry has refused them, or they were deleted since"
             )

@@ -305,7 +305,7 @@ class Imports:
             try:
                 self._discard_useless()
             except StorageFull as error:
-                logger.error("useless staged data can't be discarded now, will retry: %s", error)
+                logger.error("expired or obsolete staged data can't be discarded now, will retry: %s", error)
             await asyncio.sleep(SWEEP_S)
 
     def _discard_useless(self) -> None:

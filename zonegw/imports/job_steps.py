@@ -207,7 +207,7 @@ class JobSteps:
 
     def _begin(self, _txn: Txn, job: Job, _step: ImportBegins) -> Fields:
         if job.starts >= self._images.limits.import_starts_max:
-            raise Unavailable(f"given up: the gateway ended during each of {job.starts} starts of this import")
+            raise Unavailable(f"the import was given up: the gateway failed during each of its {job.starts} attempts")
         return {"starts": job.starts + 1, "status": "processing", "progress": ""}
 
     def _stage(self, txn: Txn, job: Job, step: ImportStaged) -> Fields:
@@ -224,7 +224,10 @@ class JobSteps:
         if self._jobs.is_cancelled(job):
             raise NotFound("the image was deleted")
         if job.method in WITH_STEPS and job.placed and job.placed[0]["sha512"] != step.placed["sha512"]:
-            raise Conflict("the import was interrupted, and its steps gave other data the second time: import again")
+            raise Conflict(
+                "the import was interrupted, and unpacking or converting gave different data the second time: "
+                "import again"
+            )
         if step.placed != self._staged.get(job.uuid):
             self._arrivals.finish(txn, Ticket(step.placed["key"], job.holder))
         return {"placed": [*job.placed, step.placed], "stores": _without(job.stores, step.store)}
@@ -317,7 +320,7 @@ def _activation(job: Job, image: Image) -> Changes:
     known = sha512_of(image)
     is_same = known == placed["sha512"] or (known is None and job.method == COPY_IMAGE)
     if image["status"] not in ("active", "deactivated") or not is_same:
-        raise Conflict("the image got other data meanwhile: what was imported is dropped")
+        raise Conflict("the image got other data during the import, so the imported data are discarded")
     return Changes()
 
 

@@ -128,7 +128,7 @@ class Preparation:
                 await asyncio.to_thread(digest.update, piece)
                 yield piece
         if digest.hexdigest() != self._sha512:
-            raise DataUnavailable("the staged data were damaged on the gateway's disk: import them again")
+            raise DataUnavailable("the staged data were corrupted on the gateway's disk: import them again")
 
     def _use_result(self, path: str) -> None:
         self._data = self._workspace.data(path)

@@ -299,7 +299,9 @@ class Import:
         try:
             await self._write(store, may_order=self.job.method == COPY_IMAGE)
         except OrderFailed as error:
-            logger.warning("image %s is sent as a whole: %s", self.job.uuid, error)
+            logger.warning(
+                "the target zone could not fetch image %s, so it is uploaded as a whole: %s", self.job.uuid, error
+            )
             await self._write(store, may_order=False)
 
     async def _write(self, store: str, *, may_order: bool) -> None:

@@ -80,11 +80,11 @@ class WebDownload:
             url = URL(uri, encoded=uri.isascii() and uri.isprintable() and " " not in uri)
             host, port = url.host, url.port
         except (ValueError, IndexError):  # yarl raises the latter for some brackets
-            raise BadRequest(f"{uri!r:.200} is no URL") from None
+            raise BadRequest(f"{uri!r:.200} is not a valid URL") from None
         if not uri.isprintable():  # it gets into the log
-            raise BadRequest("a URL has no control characters")
+            raise BadRequest("the URL must not contain control characters")
         if len(uri) > self._limits.web_uri_max_chars:
-            raise BadRequest(f"a URL has at most {self._limits.web_uri_max_chars} characters")
+            raise BadRequest(f"the URL can have at most {self._limits.web_uri_max_chars} characters")
         if not host or url.scheme not in DEFAULT_PORTS:
             raise BadRequest("web-download takes an absolute http or https URL")
         if url.user is not None or url.password is not None:
@@ -142,14 +142,16 @@ class WebDownload:
                         size += len(piece)
                         yield piece
             if not size:
-                raise DataUnavailable(f"{uri} answered without any data: check the URL")
+                raise DataUnavailable(f"{uri} responded without any data: check the URL")
             if download.ends_with_connection and download.url.scheme == "http":
                 await self._confirm(download.url, size, deadline)
         except TimeoutError as error:
-            raise DataUnavailable(f"{uri} took too long") from error
+            raise DataUnavailable(f"the download of {uri} took too long") from error
         # The text of these two has the proxy's address and password.
         except aiohttp.ClientHttpProxyError as error:
-            raise DataUnavailable(f"{uri} can't be fetched: this zone's HTTP proxy answered {error.status}") from None
+            raise DataUnavailable(
+                f"{uri} can't be fetched: this zone's HTTP proxy responded with {error.status}"
+            ) from None
         except aiohttp.ClientProxyConnectionError as error:
             raise DataUnavailable(f"{uri} can't be fetched: this zone's HTTP proxy is down", cause=error) from None
         except (aiohttp.ClientError, OSError) as error:
@@ -162,7 +164,7 @@ class WebDownload:
             while piece := await _next(pieces, deadline):
                 yield piece
         if download.ends_with_connection and not download.has_ended_properly:
-            raise DataUnavailable(f"{download.url} broke the connection off: {_MAY_BE_TRUNCATED}")
+            raise DataUnavailable(f"{download.url} closed the connection unexpectedly: {_MAY_BE_TRUNCATED}")
 
     async def _confirm(self, url: URL, size: int, deadline: float) -> None:
         """Confirm with a second request that the URL has exactly `size` bytes. Raises DataUnavailable.
@@ -203,7 +205,7 @@ class WebDownload:
                     target = response.headers.get("Location") if response.status in REDIRECTS else None
                     if not target:
                         if response.status != 200 and not start:
-                            raise DataUnavailable(f"{url} answered {response.status}")
+                            raise DataUnavailable(f"{url} responded with {response.status}")
                         yield _Download(url, response, connector.ending)
                         return
             url = self.check(_joined(url, target))
@@ -268,7 +270,7 @@ class WebDownload:
         try:
             addresses = await _resolver.resolve(host)
         except TooManyLookups:
-            raise DataUnavailable("too many names are being looked up for imports: try again") from None
+            raise DataUnavailable("too many host names are being looked up for imports: try again") from None
         for address in addresses:
             self.check_address(ipaddress.ip_address(address))
         return addresses

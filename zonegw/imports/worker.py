@@ -42,7 +42,7 @@ def _zip(file: BinaryIO) -> Iterator[bytes]:
         entry for entry in archive.infolist() if not entry.is_dir() and not entry.filename.startswith("__MACOSX/")
     ]
     if len(members) != 1:
-        raise ValueError(f"the archive has {len(members)} files, and must have the disk image alone")
+        raise ValueError(f"the archive has {len(members)} files, and must contain only the disk image")
     if members[0].flag_bits & 1:
         raise ValueError("the archive is encrypted")
     yield from iter(partial(archive.open(members[0]).read, _BLOCK_BYTES), b"")
@@ -114,7 +114,7 @@ def unpack(kind: str, source: str, target: str, size_max: int) -> None:
                 print(f"({percent}.00/100%)", flush=True)
         plain.truncate()
     if not size:
-        raise ValueError("the file in them is empty")
+        raise ValueError("the unpacked file is empty")
 
 
 def check_whole(driver: str, source: str) -> None:
@@ -158,7 +158,7 @@ def main(size_max: str, action: str, *arguments: str) -> int:
             kind, source, target = arguments
             unpack(kind, source, target, int(size_max))
     except MemoryError:
-        sys.exit(f"that takes more than {MEMORY_MAX_BYTES >> 20} MiB of memory")
+        sys.exit(f"processing the file takes more than {MEMORY_MAX_BYTES >> 20} MiB of memory")
     except Exception as error:  # each library has errors of its own
         sys.exit(str(error))
     return 0

@@ -32,7 +32,7 @@ from zonegw.stores.sparse import write_sparse
 _POLL_S = 0.05
 # How much of the end of a child's output is kept.
 _OUTPUT_MAX_BYTES = 64 << 10
-_NO_SPACE = "the gateway has no room to unpack or convert the data (import.work_directory): try again later"
+_NO_SPACE = "the gateway has no free space to unpack or convert the data (import.work_directory): try again later"
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,9 +89,9 @@ class Barbican:
         async with self._deadline(), self._places.place(tokens.project):
             secret = await self._metadata(secret_id, "symmetric", tokens)
             if secret.consumers:
-                raise SecretRefused("it has consumers in Barbican")
+                raise SecretRefused("the key has consumers in Barbican")
             if not await self._is_of_project(secret, tokens):
-                raise SecretRefused("Barbican doesn't list it for the image's project")
+                raise SecretRefused("Barbican doesn't list the key for the image's project")
             await self._request("DELETE", f"secrets/{secret_id}", tokens)
 
     async def _is_of_project(self, secret: _Secret, tokens: ClientTokens) -> bool:
@@ -105,10 +105,10 @@ class Barbican:
 
     async def _metadata(self, secret_id: str, secret_type: str, tokens: ClientTokens) -> _Secret:
         if not is_uuid(secret_id):  # a tenant has chosen the ID, which must not change the path
-            raise SecretRefused("its ID is not a UUID")
+            raise SecretRefused("the secret's ID is not a UUID")
         secret = msgspec.json.decode(await self._request("GET", f"secrets/{secret_id}", tokens), type=_Secret)
         if secret.secret_type != secret_type:
-            raise SecretRefused(f"its secret type is {secret.secret_type}, and must be {secret_type}")
+            raise SecretRefused(f"the secret's type is {secret.secret_type}, and must be {secret_type}")
         return secret
 
     async def _request(self, method: str, path: str, tokens: ClientTokens, accept: str = "application/json") -> bytes:
@@ -117,17 +117,17 @@ class Barbican:
         async with self._http().request(method, url, headers=headers, allow_redirects=False) as response:
             if response.status == 404:
                 await self._probe()  # with a wrong URL, every secret would seem missing
-                raise SecretNotFound("this zone's Barbican doesn't have it")
+                raise SecretNotFound("this zone's Barbican doesn't have the secret")
             if response.status == 401:
                 raise SecretRefused(
                     "Barbican doesn't accept the token: it has expired, or key_manager.url is another zone's Barbican"
                 )
             if response.status == 403:
                 raise SecretRefused(
-                    "Barbican denies this user access to it; its owner can run `openstack acl user add`"
+                    "Barbican denies this user access to the secret; its owner can run `openstack acl user add`"
                 )
             if response.status not in (200, 204):
-                raise ConnectionError(f"it responded with status {response.status}")
+                raise ConnectionError(f"Barbican responded with status {response.status}")
             return await whole_body(response)
 
     async def watch(self) -> None:
@@ -178,7 +178,7 @@ class Barbican:
         except aiohttp.ClientConnectorCertificateError as error:
             raise Unavailable(message, cause=refused_certificate(error)) from None
         except KeystoneAway as error:
-            raise Unavailable(message, cause=f"Keystone can't be asked for its URL: {cause_of(error)}") from None
+            raise Unavailable(message, cause=f"can't get Barbican's URL from Keystone: {cause_of(error)}") from None
         except (aiohttp.ClientError, OSError, msgspec.DecodeError) as error:
             raise Unavailable(message, cause=error) from None
 

@@ -62,7 +62,7 @@ class Certificates:
         try:
             public_key = x509.load_pem_x509_certificate(payload).public_key()
         except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
-            raise SecretRefused("it must be an X.509 certificate in PEM format") from None
+            raise SecretRefused("the secret must be an X.509 certificate in PEM format") from None
         return public_key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
 
 

@@ -163,12 +163,14 @@ async def _connect(connection: AbstractConnection, *, is_tls: bool) -> None:
         await connection.connect()
     except (aiormq.AMQPError, OSError) as error:
         if "Connection.OpenOk" in str(error):
-            raise ConnectionError("its virtual host does not exist, is down, or is closed to this user") from None
+            raise ConnectionError(
+                "the broker's virtual host does not exist, is down, or is closed to this user"
+            ) from None
         if "WRONG_VERSION_NUMBER" in str(error):
             raise ConnectionError("this port has no TLS: correct the port in the URL") from None
         if not is_tls and re.search("reset|unexpectedly closed|protocol", str(error), re.IGNORECASE):
             raise ConnectionError(
-                "it ends the connection at once; if the port has TLS, add ?ssl=1 to the URL"
+                "the broker closes the connection at once; if the port has TLS, add ?ssl=1 to the URL"
             ) from None
         if isinstance(error.__cause__, OSError):
             raise ConnectionError(cause_of(error.__cause__)) from None
@@ -226,7 +228,9 @@ class Broker:
                 await asyncio.gather(*(self._publish(event, topic) for event in events for topic in self._rules.topics))
         except TimeoutError:
             if not self._connection.is_closed and await self._is_blocked():
-                raise ConnectionError("it lacks memory or disk space: see `rabbitmq-diagnostics alarms`") from None
+                raise ConnectionError(
+                    "the broker lacks memory or disk space: see `rabbitmq-diagnostics alarms`"
+                ) from None
             raise
 
     async def _is_blocked(self) -> bool:
@@ -250,7 +254,7 @@ class Broker:
             mandatory=True,
         )
         if not isinstance(response, spec.Basic.Ack):
-            raise ConnectionError("no queue has taken a message")
+            raise ConnectionError("the broker did not deliver a notification to any queue")
 
 
 def _body(event: Event, topic: str, publisher: str) -> bytes:

@@ -46,7 +46,7 @@ class Publisher:
             except (Exception, asyncio.CancelledError) as error:  # aiormq cancels calls on a connection that ends
                 if (task and task.cancelling()) or (isinstance(error, Exception) and is_fatal(error)):
                     raise
-                self._note(f"{place} takes no notifications, so they wait: {_reason(error)}")
+                self._note(f"{place} accepts no notifications, so they stay queued: {_reason(error)}")
             await asyncio.sleep(self._backoff.next_s())
 
     async def _send_batch(self, link: broker.Broker) -> None:
@@ -60,7 +60,7 @@ class Publisher:
             with self._store.transaction() as txn:
                 self._outbox.remove(txn, list(batch))
                 if len(events) < len(batch):
-                    self._outbox.count_dropped(txn, len(batch) - len(events), "their rows are damaged")
+                    self._outbox.count_dropped(txn, len(batch) - len(events), "their rows in the outbox are corrupt")
             await self._store.durable()
         if len(batch) < BATCH_MAX:
             await asyncio.sleep(_PAUSE_S)
@@ -71,7 +71,7 @@ class Publisher:
 
     def _note(self, failure: str | None) -> None:
         if (failure is None) != (self._failure is None):
-            logger.warning("%s", failure or "the broker takes notifications again")
+            logger.warning("%s", failure or "the broker accepts notifications again")
         self._failure = failure
 
     @property
@@ -95,7 +95,7 @@ class Publisher:
 
 def _reason(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
-        return "it did not answer in time"
+        return "it did not respond in time"
     if hasattr(error, "frame"):  # the text would have the whole message
         return "its queue is full, or was deleted"
     return str(error)[:200] or "the connection was closed"

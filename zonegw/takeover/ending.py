@@ -16,7 +16,7 @@ def prove_complete(glance: Glance, gateway: Gateway, report: Report) -> None:
     """Compare this zone with Glance, and report everything that would be missing if Glance were stopped now."""
     if not glance.is_frozen:
         advice = f"freeze it as the guide says, and import again; if no client can reach it, use --waive {FREEZE}"
-        report.problem(FREEZE, f"Glance still takes writes, which this zone would lack: {advice}")
+        report.problem(FREEZE, f"Glance still accepts writes, which this zone would lack: {advice}")
     Verification(glance, gateway, report, is_last=True).run()
 
 
@@ -61,7 +61,7 @@ def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> Non
     staying = {entry["uuid"] for entry in gateway.listed("unfinished") if entry.get("exported")}
     for uuid, state in states.items():
         if state != "imported" and not force:
-            advice = "so nothing was undone: run `zonegw glance export --delete` first, or give that up with --force"
+            advice = "so nothing was undone: run `zonegw glance export --delete` first, or discard that with --force"
             report.failed(uuid, f"{state}_here", f"it was {state} here, {advice}")
     if not report.problems:
         withdraw(gateway, report, [uuid for uuid in states if uuid not in staying], force=force, dry_run=dry_run)

@@ -208,7 +208,7 @@ class Export:
         # For an imported image a refusal is harmless: it just still counts as changed.
         if result["outcome"] == "refused" and not known and there["id"] not in self._unnoted:
             self._unnoted.add(there["id"])
-            self._report.problem(there["id"], f"the registry has not noted that Glance has it: {result['notes'][0]}")
+            self._report.problem(there["id"], f"the registry has not recorded the image's export: {result['notes'][0]}")
 
     def _differences(self, there: Document, here: Document) -> list[str]:
         """Describe how Glance's image `there` differs from this zone's image.
@@ -285,7 +285,7 @@ class Export:
                 is_its_pool = True
                 if self._lend_object(there, here):
                     return
-            advice = " (Glance refuses its place in Ceph too: give this user the role service)" if is_its_pool else ""
+            advice = " (Glance refuses its RBD location too: give this user the role service)" if is_its_pool else ""
             raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
 
     def _is_in_pool(self, url: str) -> bool | None:
@@ -314,7 +314,7 @@ class Export:
         self._gateway.ask("settle")
         [current] = self._gateway.each("show", [there["id"]])
         if current["image"] is None or current["owns_adopted"]:
-            raise GatewayRefused("its data were not exported, since a delete here would remove them")
+            raise GatewayRefused("the image's data were not shared with Glance, since a delete here would remove them")
         if is_taken := self._add_location(here["image"], here["rbd_url"]):
             self._report.notes.append((there["id"], "its RBD image is Glance's now, and only borrowed here"))
         return is_taken

@@ -23,8 +23,9 @@ _EMPTY_MD5 = hashlib.md5(usedforsecurity=False).hexdigest()
 
 def wrong_hash(store: str) -> str:
     return (
-        f"its data in store {store} don't have the image's hash, and are withheld: restore them and run `zonegw data "
-        "scrub`, accept them with `zonegw glance import --image UUID --accept-data`, or give them up with --waive"
+        f"its data in store {store} don't have the image's hash, and are marked corrupt: restore them and run "
+        "`zonegw data scrub`, accept them with `zonegw glance import --image UUID --accept-data`, or give them up "
+        "with --waive"
     )
 
 

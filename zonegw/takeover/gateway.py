@@ -46,7 +46,7 @@ class Gateway:
             while piece := response.read(PIECE_BYTES):
                 yield piece
             if response.length:
-                raise GatewayRefused("the gateway broke its answer off: see its log")
+                raise GatewayRefused("the gateway's response is incomplete: see its log")
 
     def ask(self, verb: str, **body: Any) -> Any:
         return orjson.loads(b"".join(self._pieces("POST", verb, orjson.dumps(body))))

@@ -77,7 +77,7 @@ class Glance:
         After the switch-over, Keystone's service catalogue points to a gateway instead.
         """
         if (schema := self.get("schemas/image", 300, 404)) is None:
-            raise GlanceError(f"{self.url} answers, but not as Glance: check the endpoint")
+            raise GlanceError(f"{self.url} responds, but not as Glance: check the endpoint")
         if "os_glance_v1_id" in schema.get("properties", ()):
             raise GlanceError(f"{self.url} is a gateway: give the address of Glance itself with --endpoint")
         if not self._is_administrator():
@@ -148,9 +148,11 @@ class Glance:
         try:
             response = self._session.request(f"{self.url}/v2/{path}", method, raise_exc=False, log=False, **options)
         except ClientException as error:
-            raise GlanceError(f"Glance does not answer: {error}") from None
+            raise GlanceError(f"Glance does not respond: {error}") from None
         if (status := response.status_code) >= 300:
-            raise GlanceRefused(status, f"Glance answers {method} /v2/{path} with {status}: {_reason(response.text)}")
+            raise GlanceRefused(
+                status, f"Glance responds to {method} /v2/{path} with {status}: {_reason(response.text)}"
+            )
         return response
 
     def get(self, path: str, *absent: int, **query: Any) -> Any:
@@ -162,7 +164,7 @@ class Glance:
                 return None
             raise
         except orjson.JSONDecodeError:
-            raise GlanceError(f"{self.url} answers, but not as Glance: check the endpoint") from None
+            raise GlanceError(f"{self.url} responds, but not as Glance: check the endpoint") from None
 
     # Images.
 
@@ -175,7 +177,9 @@ class Glance:
         if self.get("images", 400, visibility="all", limit=1) is None:
             queries = [{}, {"visibility": "community"}]
             if self.get("images", 400, visibility="community", limit=1) is None:
-                raise GlanceError("this Glance is older than API v2.5 (Ocata), and shares images otherwise: upgrade it")
+                raise GlanceError(
+                    "this Glance is older than API v2.5 (Ocata), and its image sharing is incompatible: upgrade it"
+                )
         for query in queries:
             for hidden in ({}, {"os_hidden": "true"}):
                 yield from self._pages("images", "id", query | hidden | {"sort_key": "id", "sort_dir": "asc"})
@@ -220,7 +224,7 @@ class Glance:
         members: list[Document] = self.get(path)["members"]
         is_open = members or image["owner"] in self._shows_members_of
         if not is_open and "not authorized" in str(self._refusal("GET", f"{path}/{uuid4().hex}")):
-            raise GlanceRefused(403, "Glance's policy hides its members from this user by the rule get_member")
+            raise GlanceRefused(403, "Glance's policy hides the image's members from this user by the rule get_member")
         self._shows_members_of.add(image["owner"])
         return members
 
@@ -251,7 +255,7 @@ class Glance:
             with response:
                 yield from self.until_closed(response.iter_content(PIECE_BYTES))
         except requests.RequestException:
-            raise GlanceRefused(502, "Glance broke the download off: see its log") from None
+            raise GlanceRefused(502, "Glance aborted the download: see its log") from None
 
     def until_closed(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the pieces, but raise GlanceError once this client is closed, so that Ctrl-C ends transfers in all
@@ -259,7 +263,7 @@ class Glance:
         """
         for piece in pieces:
             if self._is_closed:
-                raise GlanceError("interrupted")
+                raise GlanceError("the transfer was interrupted")
             yield piece
 
     # Metadata definitions.

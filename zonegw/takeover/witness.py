@@ -65,4 +65,4 @@ class Witness:
 
 
 def _describe_object(found: Document) -> str:
-    return f"store {found['store']} has an object of this name that no image here has"
+    return f"store {found['store']} has an object of this name that belongs to no image here"

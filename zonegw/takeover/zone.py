@@ -191,7 +191,7 @@ class Zone:
         """Withdraw an image and import it again, because the size and hashes of an existing image can't change."""
         registry = self._uplink.takeover
         result.outcome = "updated"
-        result.notes.append("its data or their hashes are others now, so it is imported anew")
+        result.notes.append("its data or their hashes have changed, so it is imported anew")
         if dry_run:
             return
         [response] = await registry.withdraw([item["image"]["uuid"]], force="replace" in item)
@@ -225,7 +225,7 @@ class Zone:
             found = [offer.copy] if offer.copy else await self._locations(files, offer, record, result)
             record["locations"] = found
             if found and found[0]["size"] != record["size"]:
-                result.notes.append(f"its size is {record['size']} in Glance; it gets that of its data")
+                result.notes.append(f"its size is {record['size']} in Glance; it gets the actual size of its data")
                 record["size"] = found[0]["size"]
             damaged = [location for location in found if owners.is_damaged(self._store.read(), location["key"])]
             result.problems += [findings.wrong_hash(location["store"]) for location in damaged if not offer.accept_data]

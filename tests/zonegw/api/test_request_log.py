@@ -118,7 +118,7 @@ async def test_an_import_reports_its_result_without_the_secrets_of_its_url(tmp_p
 
         done = await importing(202, web.url("/image?signature=SECRET"))
         await log.one(request_id=done, message="import", outcome="changed", **ALICE)
-        for path, reason in (("/gone?signature=SECRET", "answered 404"), ("/torn?SECRET", "can't be fetched")):
+        for path, reason in (("/gone?signature=SECRET", "responded with 404"), ("/torn?SECRET", "can't be fetched")):
             line = await log.one(request_id=await importing(202, web.url(path)), message="import", outcome="failed")
             assert reason in line["reason"]
         for uri in ("http://user:SECRET@example.org/", "http://user:SECRET@[/"):

@@ -115,7 +115,7 @@ async def test_a_deleted_backup_that_is_withheld_is_not_undeleted_until_its_pack
         pack.rename(tmp_path / "away")
         await zone.gateway.blobs.scrub.begin()
         await withheld(zone, 1)
-        with pytest.raises(RuntimeError, match="damaged here"):
+        with pytest.raises(RuntimeError, match="corrupt here"):
             await command(*undelete, image["id"])
         (tmp_path / "away").rename(pack)
         await zone.gateway.blobs.scrub.begin()

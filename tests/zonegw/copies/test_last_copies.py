@@ -282,7 +282,7 @@ async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site,
         assert await site.fra.status("DELETE", image["self"]) == 204
         await until(lambda image=image: site.trashed().get(image["id"]) is False, "the delay")
     assert (day, len(site.trashed())) == (3, 3)
-    assert "project demo (3 MiB are kept" in problem()
+    assert "project demo (3 MiB are retained" in problem()
     await site.ams.seen(await backup(site.fra, 9, MIB, user="bob"), stores={"fra", "ams"})
     assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo")
     await site.server("safe", "server 3")

@@ -107,6 +107,6 @@ def test_a_proxy_gets_only_checked_addresses_and_listed_names(tmp_path, port, mo
         assert fetched("localhost", allowed_hosts=("localhost",)) == DATA
 
         monkeypatch.setenv(f"{scheme}_proxy", proxy.replace("site", "stranger"))
-        with pytest.raises(DataUnavailable, match="answered 40") as refusal:
+        with pytest.raises(DataUnavailable, match="responded with 40") as refusal:
             fetched("localhost", allowed_hosts=("localhost",))
         assert "hunter2" not in str(refusal.value)

@@ -182,9 +182,9 @@ async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(t
         damaged = await staged(zone, qcow2, "qcow2")
         files(zone)[0].write_bytes(qcow2[:-1] + b"x")
         assert (await imported(zone, damaged, DIRECT))["status"] == "queued"
-        assert "damaged" in await last_message(zone, damaged)
+        assert "corrupted" in await last_message(zone, damaged)
         monkeypatch.setattr(workspace, "free_bytes", lambda _: 0)
-        assert "no room" in await refusal(zone, qcow2, "qcow2")
+        assert "no free space" in await refusal(zone, qcow2, "qcow2")
         monkeypatch.setenv("PATH", str(tmp_path))
         assert "install qemu-img" in await refusal(zone, qcow2, "qcow2")
 

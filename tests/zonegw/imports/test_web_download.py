@@ -86,7 +86,7 @@ async def test_names_that_nobody_resolves_hold_up_other_imports_only(monkeypatch
     for one in imports:
         one.cancel()
     await asyncio.gather(*imports, return_exceptions=True)
-    with pytest.raises(DataUnavailable, match="too many names"):
+    with pytest.raises(DataUnavailable, match="too many host names"):
         await read("3.slow.example")
     assert await shared_resolver().resolve("localhost")
     answers.set()

@@ -440,8 +440,8 @@ async def test_a_key_stays_while_anything_may_use_it(site, tmp_path, cluster, cl
         site.barbican.request(site.tokens["alice"], "POST", f"secrets/{consumed[KEY_PROPERTY]}/consumers", consumer)
         for properties, reason in [
             (shared, f"image {twin['id']} has the same key"),
-            (consumed, "it has consumers"),
-            (shared | {KEY_PROPERTY: site.signed[CERTIFICATE_PROPERTY]}, "its secret type is certificate"),
+            (consumed, "the key has consumers"),
+            (shared | {KEY_PROPERTY: site.signed[CERTIFICATE_PROPERTY]}, "the secret's type is certificate"),
             (site.encrypted() | {"visibility": "community"}, "any zone may retain"),
         ]:
             image = await zone.create_active(b"disk", **properties)

@@ -49,7 +49,7 @@ async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes
             await zone.data(image)
     async with running(tmp_path, more=down) as zone:
         assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: "takes no" in zone.gateway.notifications.notifier.publisher.problem, "a failed attempt")
+        await until(lambda: "accepts no" in zone.gateway.notifications.notifier.publisher.problem, "a failed attempt")
         status = zone.gateway.status.document()
         sends = ["image.send"] * (12 - status["notifications_dropped"])
         assert due(zone) == ["image.create", "image.upload", "image.activate", *sends, "image.delete"]

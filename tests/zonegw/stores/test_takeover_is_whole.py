@@ -104,7 +104,7 @@ def test_finish_needs_a_freeze_and_finds_that_out_without_a_change(old, both):
     stuck = dict.fromkeys((saving, snapshot), "have its owner upload it again")
     for rules in ({}, {"add_image": "!"}, {"modify_image": "!"}):
         set_policy(old, **rules)
-        both.run("finish", problems=stuck | {"freeze": "still takes writes"})
+        both.run("finish", problems=stuck | {"freeze": "still accepts writes"})
     freeze(old)
     both.run("import", problems={saving: stuck[saving]})
     both.run("verify", problems=stuck)
@@ -290,7 +290,7 @@ def test_an_empty_glance_must_be_frozen_and_definitions_follow_it_until_they_are
         ask("PUT", f"metadefs/namespaces/{name}", {"namespace": name, "description": text})
 
     name, before = f"Site::{uuid4().hex}", rows(old)
-    both.run("finish", problems={"freeze": "still takes writes"})
+    both.run("finish", problems={"freeze": "still accepts writes"})
     assert rows(old) == before
     old.ask("POST", "metadefs/namespaces", {"namespace": name})
     try:

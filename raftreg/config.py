@@ -1,6 +1,6 @@
 """The configuration of a registry peer: `raftreg.toml`, read once into frozen objects.
 
-Every limit of the package is declared here with its unit and its reason. `raftreg.service.settings` says how the
+Every limit of the package is declared here with its unit and its reason. `raftreg.service.settings` explains how the
 declarations are read.
 """
 
@@ -54,15 +54,17 @@ BACKUP_EVERY_MIN_S = 60.0
 BACKUPS_KEPT_MAX = 1000
 # The replicated state forgets the result of an idempotency key after this time (state.commands).
 IDEMPOTENCY_RETENTION_MAX_H = 24.0
-# Difference between the clocks of two voters that is no error. NTP keeps them within milliseconds, and nothing that the
-# registry dates needs seconds.
+# The tolerated difference between the clocks of two voters. NTP keeps them within milliseconds, and no timestamp of the
+# registry needs to be exact to the second.
 CLOCK_SKEW_MAX_S = 5.0
 DISK_KEYS = DiskKeys("db_soft_limit_bytes", "map_size_bytes", ("snapshot_reader_max_s", "bootstrap_max_s"))
 
 
 @dataclass(frozen=True)
 class Timing:
-    """Clocks of the consensus. Heartbeats are much shorter than election timeouts, and these than client deadlines."""
+    """Raft's timeouts and intervals. Heartbeats are much shorter than election timeouts, and these than client
+    deadlines.
+    """
 
     raft_min_timeout_s: Amount = 0.3
     """Shortest election timeout; each election picks its timeout at random. Below 0.3, a busy machine looks like a dead
@@ -115,7 +117,7 @@ class Timing:
 
 @dataclass(frozen=True)
 class Limits(ListenerLimits):
-    """Bounds of one peer. A name ends with its unit."""
+    """The table `[limits]`: a peer's queue lengths, sizes and timeouts. A name ends with its unit."""
 
     # Proposals. Two entries of at most 1 MiB under way keep a link with a long round trip busy, and memory bounded.
     propose_queue_max: Count = 8192
@@ -298,7 +300,7 @@ class Limits(ListenerLimits):
     feed_heartbeat_max_s: Amount = 1.0
     """Longest interval that a consumer may ask for."""
 
-    # Changes kept for consumers that were away; about 1 KiB each.
+    # Changes kept for consumers that were disconnected; about 1 KiB each.
     changes_keep_rows: Count = 200_000
     """Changes kept in the changefeed. A consumer that lags further must resync."""
     changes_keep_s: Amount = 30 * 24 * 3600.0
@@ -378,7 +380,7 @@ def _period(value: Any, _key: str, _base: Path) -> float:
 
 @dataclass(frozen=True)
 class BackupSchedule:
-    """Backups that a running peer makes by itself."""
+    """The table `[backup]`: the schedule and retention of the backups that a running peer makes by itself."""
 
     directory: OptionalFile = None
     """Directory for the backup files."""
@@ -410,7 +412,7 @@ Address = Annotated[str, parsed_text(_address), Meta(description='"HOST:PORT" (f
 
 @dataclass(frozen=True, kw_only=True)
 class PeerConfig:
-    """One registry peer: a voter, or an observer, which receives the log and doesn't vote."""
+    """The configuration of one registry peer: a voter, or an observer, which receives the log and doesn't vote."""
 
     name: Text
     """Name of this peer in the cluster."""
@@ -502,7 +504,8 @@ def _is_address(text: str) -> bool:
 
 
 def find(path: Path) -> Path:
-    """The configuration file that `path` names: itself, or the one in that directory. Raises ConfigError.
+    """Return the configuration file that `path` names: `path` itself, or the file in that directory. Raises
+    ConfigError.
 
     A directory that `raftreg init` made for a single peer is accepted in place of the peer's own.
     """
@@ -524,8 +527,10 @@ def find(path: Path) -> Path:
 
 
 def files_below(directory: Path) -> list[Path]:
-    """The configuration files of the peers in a cluster's directory, without those that are hidden: a command was
-    interrupted while it made them."""
+    """Return the configuration files of the peers in a cluster's directory.
+
+    Hidden subdirectories are skipped: an interrupted command has left them.
+    """
     return sorted(file for file in directory.glob(f"*/{FILE_NAME}") if not file.parent.name.startswith("."))
 
 
@@ -544,11 +549,11 @@ def load(path: Path) -> PeerConfig:
 
 
 def render(config: PeerConfig, base: Path) -> str:
-    """The TOML text that `load` reads back from a file in `base`, with the meaning of each key."""
+    """Return the configuration as TOML text with a comment for each key, for a file in the directory `base`."""
     title = f"The registry peer {config.name}. `raftreg config check` finds mistakes in this file."
     table = to_table(config, base)
     if config.from_disk is not None:
-        # What followed the disk goes on following it. What was set stays set, even to its declared default.
+        # Limits derived from the disk's size stay unset. Limits that were set stay set, even to their declared default.
         limits = table.get("limits", {}) | {key: getattr(config.limits, key) for key in DISK_KEYS.names}
         table["limits"] = {key: value for key, value in limits.items() if value != config.from_disk.get(key)}
     return commented(PeerConfig, table, title)

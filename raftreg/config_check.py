@@ -1,6 +1,6 @@
-"""What `raftreg config check` and `zonegw config check` look at beside the keys: files, certificates and addresses.
+"""The checks of files, certificates and addresses in `raftreg config check` and `zonegw config check`.
 
-Each function returns a sentence for each problem, which begins with the full key. None of them changes anything.
+Each `*_problems` function returns one message per problem, which begins with the full key. No check changes anything.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftreg.service.settings import ConfigError, base_of, keys_of
 
 
 def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone: str | None = None) -> list[str]:
-    """The files belong together, are valid now, and are those of this process."""
+    """Return the problems of the TLS files: they must belong together, be valid now, and name this process."""
     try:
         certificates.server_context(tls)
         chain = [x509.load_pem_x509_certificates(file.read_bytes()) for file in (tls.cert, tls.ca)]
@@ -48,7 +48,10 @@ def _who(parts: list[str]) -> str:
 
 
 def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bool) -> list[str]:
-    """This machine can listen at the addresses, given by key. While the process is `running`, they may be in use."""
+    """Return the problems that keep this machine from listening at the `addresses`, which are given by key.
+
+    An address that is in use is no problem while the process is `running`.
+    """
     problems: list[str] = []
     seen: dict[tuple[str, int], str] = {}
     for key, address in addresses.items():
@@ -65,7 +68,7 @@ def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bo
 
 
 def bind_error(address: tuple[str, int]) -> OSError | None:
-    """Why this process can't listen at the address."""
+    """Try to bind a socket to the address. Return the error, or None if that succeeds."""
     try:
         family, kind, _, _, resolved = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as probe:
@@ -77,7 +80,10 @@ def bind_error(address: tuple[str, int]) -> OSError | None:
 
 
 def host_problems(places: Iterable[tuple[str, str | None]]) -> list[str]:
-    """The hosts of URLs or HOST:PORT, given with their keys, have addresses. Whether they answer is in the status."""
+    """Return a problem for each host that doesn't resolve, or that resolves to a wildcard address.
+
+    `places` are pairs of a key and a URL or HOST:PORT. Whether the hosts respond is not checked; the status shows that.
+    """
     problems = []
     for key, place in places:
         if not place:
@@ -94,7 +100,7 @@ def host_problems(places: Iterable[tuple[str, str | None]]) -> list[str]:
 
 
 def directory_problems(directories: dict[str, Path | None]) -> list[str]:
-    """The directories, given by key, can be written to or created."""
+    """Return a problem for each of the `directories`, given by key, that this user can neither write to nor create."""
     problems = []
     for key, directory in directories.items():
         if directory is None:
@@ -108,8 +114,10 @@ def directory_problems(directories: dict[str, Path | None]) -> list[str]:
 
 
 def owner_problems(config: Any, file: Path) -> list[str]:
-    """The user who runs the process, taken to be the owner of the directory of `file`, can read all that it names. A
-    check by root would not notice that otherwise."""
+    """Return a problem for each file of the configuration that the service's user can't read.
+
+    That user is taken to be the owner of the directory of `file`. A check by root would otherwise miss these problems.
+    """
     user = base_of(file).stat().st_uid
     problems = []
     for key, path in [("the configuration", file), *_paths(config, "")]:
@@ -126,7 +134,7 @@ def owner_problems(config: Any, file: Path) -> list[str]:
 
 
 def verdict(file: Path, warnings: list[str]) -> str:
-    """The last line of a check that found no errors."""
+    """Return the summary line of a configuration check that found no errors."""
     if not warnings:
         return f"{file} is valid"
     return f"{file} can be used, but has {len(warnings)} warning{'s' if len(warnings) > 1 else ''}"

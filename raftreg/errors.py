@@ -1,4 +1,4 @@
-"""All refusals and failures of the registry, as one tree. `definite`: the request surely did not happen.
+"""The hierarchy of the registry's errors. An error is `definite` if the request certainly had no effect.
 
     RegistryError
     ├── BadRequest 400 (bad_json, invalid, image_mismatch …)
@@ -42,7 +42,7 @@ class RegistryError(Exception):
             self.code = code
 
     def to_wire(self) -> dict[str, Any]:
-        """The body of a response."""
+        """Return the error as the JSON body of a response."""
         return {"error": {**self.details, "code": self.code, "message": self.message, "definite": self.definite}}
 
 
@@ -378,7 +378,7 @@ _BY_STATUS: dict[int, type[RegistryError]] = {
 
 
 def from_fields(fields: Mapping[str, Any], http_status: int | None = None) -> RegistryError:
-    """The error for `{"code", "message", ...}`, the value of "error" in a response or a result.
+    """Build the exception for the object `{"code", "message", ...}` under "error" in a response or a command's result.
 
     An unknown code is kept, with the class of its HTTP status. Without a status the class is `Conflict`, since the
     refusal in a result is always definite.
@@ -398,10 +398,10 @@ def from_fields(fields: Mapping[str, Any], http_status: int | None = None) -> Re
 
 
 def refusal(error: Mapping[str, Any]) -> RegistryError:
-    """The error for the value of "error" in a result of apply."""
+    """Build the exception for a command that the state machine has refused, from the "error" of its result."""
     return from_fields(error)
 
 
 def status_of(error: Mapping[str, Any]) -> int:
-    """The HTTP status for a result's refusal."""
+    """Return the HTTP status for a command that the state machine has refused, from the "error" of its result."""
     return _BY_CODE.get(str(error.get("code")), Conflict).http_status

@@ -1,4 +1,4 @@
-"""One registry peer or observer as a process: start, order of the parts, and shutdown."""
+"""Runs a registry peer or observer as a process: builds its parts, starts them in order, and shuts them down."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def run(config: PeerConfig) -> int:
     raise_open_files_limit()
     if config.declared:
         config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    # Otherwise each restart by the supervisor would draw requests, and perhaps a snapshot, only to end again.
+    # Otherwise each restart by the supervisor would attract requests, and perhaps a snapshot, only to exit again.
     if problem := full_disk_problem(config.data_dir):
         raise StoreError(problem)
     with only_server(config.data_dir):
@@ -82,9 +82,10 @@ def run(config: PeerConfig) -> int:
 
 @contextlib.contextmanager
 def only_server(data_dir: Path) -> Iterator[None]:
-    """Raise StoreError if another process serves this directory. It would wait for LMDB's lock, deaf to signals.
+    """Lock the data directory for the block, or raise StoreError if another process serves it.
 
-    LMDB's own lock says less: backups and snapshots of a peer that was killed may still read its store.
+    A second server would otherwise wait for LMDB's lock, and ignore signals meanwhile. LMDB's own lock is no proof of a
+    server: backups and snapshots of a peer that was killed may still read its store.
     """
     with (data_dir / "serve.lock").open("w") as lock:
         try:
@@ -114,7 +115,11 @@ async def _serve(config: PeerConfig) -> int:
 
 
 async def _has_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
-    """False: `stop` was set first. A certificate that has ended meanwhile is renewed, as it is with a store."""
+    """Make sure that a voter with static membership has a store. Return False if `stop` is set first.
+
+    With an empty disk, this waits until the voters have decided whether to bootstrap or to catch up. A certificate that
+    has expired meanwhile is renewed, as it is for a peer with a store.
+    """
     if (own := declared.lacking(config)) is None:
         return True
     holder = Holder(WithRenewal(config.tls, config.data_dir))
@@ -135,7 +140,7 @@ def _reload(peer: Peer) -> None:
 
 @contextlib.asynccontextmanager
 async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
-    """A peer with its API, for as long as the block lasts; yields (peer, API addresses)."""
+    """Run a peer with its API for the duration of the block, and yield (peer, API addresses)."""
     metrics = PeerMetrics()
     # The store is opened before anything listens: the directory may belong to another peer, cluster or release.
     failed = FailedCommands()
@@ -228,7 +233,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         routes = Status(context, checks).monitoring_routes()
         async with stopped_on_failure(runner.cleanup):
             monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
-    # An observer never leads, and only a leader has anything to do there.
+    # Only a leader has work in these tasks, and an observer never becomes the leader.
     duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
     tasks = [asyncio.create_task(each.run()) for each in duties]
     tasks += [asyncio.create_task(census.run()) for census in (zones, lost, servers)]
@@ -257,7 +262,10 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
 
 
 async def _keep_certificate(peer: Peer) -> None:
-    """An observer asks the voters for renewals. A voter signs its own, with the addresses that it has now."""
+    """Keep the peer's certificate loaded and renewed. Runs until cancelled.
+
+    An observer requests renewals from the voters. A voter signs its own, with its current addresses.
+    """
 
     async def ask() -> bytes:
         async with Client(
@@ -295,7 +303,7 @@ def _status(
 
 
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
-    """The metrics whose values the status document does not have."""
+    """Return the peer's metrics that can't be derived from its status document."""
     view = peer.reads.view()
     limits = peer.config.limits
     return named(

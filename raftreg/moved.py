@@ -23,7 +23,7 @@ _MISSING = object()
 
 
 class MovedNames:
-    """An entry of `sys.meta_path`, which gives each module in `table` a `__getattr__`."""
+    """An import hook for `sys.meta_path` that gives each module in `table` a `__getattr__` for its moved names."""
 
     def __init__(self, package: str, table: Mapping[str, str]) -> None:
         self._package = package
@@ -40,12 +40,12 @@ class MovedNames:
         return spec
 
     def look_up(self, module: ModuleType, name: str) -> Any:
-        """What `module` had under this name. Raises AttributeError."""
+        """Return the object that has moved from `module.name`, with a DeprecationWarning. Raises AttributeError."""
         old = module.__name__.removeprefix(f"{self._package}.")
         successors = self._table.get(old, "").split()
         if name == "__all__" and "__file__" not in vars(module):
             return [one for new in successors for one in vars(self._module(new)) if not one.startswith("_")]
-        # `from package import name` asks for the attribute before it looks for a module.
+        # `from package import name` tries the attribute before it searches for a module.
         if not name.startswith("_") and not self._is_submodule(module, name):
             for place in self._table.get(f"{old}:{name}", "").split() or successors:
                 new, _, renamed = place.partition(":")
@@ -63,7 +63,7 @@ class MovedNames:
 
 
 class _Loader:
-    """Loads a module as `source` does; an empty one without that."""
+    """A module loader that adds the lookup of moved names. It wraps `source`; if that is None, the module is empty."""
 
     def __init__(self, source: Any, names: MovedNames) -> None:
         self._source = source
@@ -86,5 +86,7 @@ def keep_importable(package: str, table: Mapping[str, str]) -> None:
 
 
 def deprecated(old: str, new: str) -> None:
-    """Warn the caller of the function that calls this one."""
+    """Issue a DeprecationWarning that `new` replaces `old`, attributed to the code that called the deprecated
+    function.
+    """
     warnings.warn(f"{old} is deprecated: use {new}", DeprecationWarning, stacklevel=3)

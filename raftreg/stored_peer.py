@@ -1,4 +1,4 @@
-"""The directory of a registry peer: its configuration, its store, and whether a process has the store open."""
+"""Accesses a registry peer through its directory: its configuration, its store, and whether the store is in use."""
 
 from __future__ import annotations
 
@@ -37,11 +37,12 @@ class Configured:
 
 @dataclass(frozen=True)
 class StoredPeer:
-    """The content of a peer's store, without log and state.
+    """The Raft metadata in a peer's store, without its log and its state.
 
-    `identity` has the present voters; `uncertain`: their set may never have been committed. `last` is (term, index) of
-    the last entry; `settled`: see `raftreg.raft.voter_set`; `addresses` are those of voters that were added or moved by
-    the log.
+    - `identity` has the current voters. `uncertain` means that their set may never have been committed.
+    - `last` is (term, index) of the last log entry.
+    - `settled` means that no offline change of the voters is still in progress (`raftreg.raft.voter_set`).
+    - `addresses` are those of the voters that were added or moved through the log.
     """
 
     configured: Configured
@@ -62,8 +63,7 @@ class StoredPeer:
 
 
 def readable(store: Store) -> Store:
-    """This store, if its state has a feature level that this release reads. Otherwise it is closed; raises
-    StoreError."""
+    """Return `store` if this release can read its feature level. Otherwise close it and raise StoreError."""
     try:
         read_head(store.view())
     except UnknownLevel as unknown:
@@ -75,7 +75,7 @@ def readable(store: Store) -> Store:
 
 
 def in_use(data_dir: Path) -> bool:
-    """Whether another process has the store open, from the lock that LMDB holds.
+    """Return whether another process has the store open, by probing LMDB's lock.
 
     A process that has opened the store itself must not call this: it would lose its own lock.
     """
@@ -92,7 +92,7 @@ def in_use(data_dir: Path) -> bool:
 
 @contextlib.contextmanager
 def opened(settings: PeerConfig) -> Iterator[Store]:
-    """The store of a peer for reading, also while the peer runs.
+    """Open a peer's store for reading, even while the peer runs.
 
     Raises StoreError, also when the store belongs to another peer than the configuration.
     """
@@ -102,7 +102,7 @@ def opened(settings: PeerConfig) -> Iterator[Store]:
 
 @contextlib.contextmanager
 def opened_at(data_dir: Path, name: str, map_size_bytes: int) -> Iterator[Store]:
-    """The same without a configuration."""
+    """Open the store of the peer `name` in `data_dir` for reading, even while the peer runs. Raises StoreError."""
     try:
         store = readable(Store(data_dir, map_size_bytes=map_size_bytes, peer=name, read_only=True))
     except NeverStarted:
@@ -115,7 +115,9 @@ def opened_at(data_dir: Path, name: str, map_size_bytes: int) -> Iterator[Store]
 
 
 def writable(settings: PeerConfig) -> contextlib.closing[Store]:
-    """The store of a stopped peer, for a `with` block that commits its changes. Raises StoreError."""
+    """Open a stopped peer's store for writing in a `with` block, which must commit its own changes. Raises
+    StoreError.
+    """
     store = UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
     return contextlib.closing(readable(store))
 
@@ -127,7 +129,9 @@ def read(configured: Configured) -> StoredPeer:
 
 
 def learnt_urls(settings: PeerConfig) -> dict[str, str]:
-    """The URLs by name of voters that were added or moved while the registry ran, as far as this peer knows."""
+    """Return the API URLs of the voters that were added or moved at run time, by name, as this peer's store has
+    them.
+    """
     try:
         store = Store(
             settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name, read_only=True
@@ -141,7 +145,7 @@ def learnt_urls(settings: PeerConfig) -> dict[str, str]:
 
 
 def identity_of(settings: PeerConfig) -> Identity | None:
-    """The identity in a store; None when it is too damaged to be read."""
+    """Return the identity that a peer's store records, or None if the store can't be read."""
     try:
         with opened(settings) as store:
             return store.identity
@@ -150,7 +154,7 @@ def identity_of(settings: PeerConfig) -> Identity | None:
 
 
 def is_sound(settings: PeerConfig) -> bool:
-    """Whether a store can be read, and no damage of it is known."""
+    """Return whether a peer's store can be opened, and is not marked as corrupt."""
     try:
         with opened(settings) as store:
             return store.damage() is None
@@ -159,7 +163,7 @@ def is_sound(settings: PeerConfig) -> bool:
 
 
 def facts(configured: Configured, store: Store) -> StoredPeer:
-    """The same for an open store."""
+    """Read a peer's Raft metadata (voters, term, log positions) from its open store."""
     last = store.last_log_entry()
     return StoredPeer(
         configured=configured,
@@ -177,13 +181,17 @@ def facts(configured: Configured, store: Store) -> StoredPeer:
 
 
 def configured(directory: Path) -> Configured:
-    """The peer of a directory or file. Raises ConfigError."""
+    """Load a peer's configuration, given its directory or its configuration file. Raises ConfigError."""
     file = config.find(directory)
     return Configured(file, config.load(file))
 
 
 def below(directory: Path) -> list[Configured]:
-    """The peers in the directory of a cluster, or the single peer of a peer's directory or file. Raises ConfigError."""
+    """Load the configurations of all peers in a cluster's directory, or of the one peer whose directory or file is
+    given.
+
+    Raises ConfigError.
+    """
     if directory.is_file() or (directory / config.FILE_NAME).is_file():
         files = [config.find(directory)]
     else:

@@ -1,6 +1,6 @@
-"""The store of a registry peer, which takes over what an earlier release wrote (`raftreg.state.first_release`).
+"""Upgrades a registry peer's store that an earlier release has written (`raftreg.state.first_release`).
 
-That is one transaction: after a crash it begins again.
+The upgrade is one transaction, so it starts again after a crash.
 """
 
 from __future__ import annotations
@@ -16,19 +16,24 @@ from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
 
-# What the scrubs of 32406e3 and 922449c say of each other's index of data keys.
+# The findings that the scrubs of 32406e3 and 922449c report for each other's index of data keys.
 _OF_THE_INDEX = re.compile(r"a scrub found that row (I:\w+: \d+ rows of its listing indexes are missing|L:13)")
 _STEP_ROWS = 10_000
 _STEP_BYTES = 8 << 20
 
 
 def may_be_wrongly_marked(store: Store) -> bool:
-    """Whether an earlier release has marked the store as damaged for what may be the format of the other one."""
+    """Return whether the store's corruption mark may be a false alarm about the index of data keys.
+
+    Releases 32406e3 and 922449c each mistake the other's form of that index for corruption.
+    """
     return _OF_THE_INDEX.match(store.damage() or "") is not None
 
 
 class UpgradedStore(Store):
-    """For the peer itself, and for commands that write to its store."""
+    """A store that upgrades a state from an earlier release. The peer uses it, and so do commands that write to its
+    store.
+    """
 
     def upgrade(self) -> None:
         try:

@@ -32,18 +32,18 @@ from raftreg.credentials.handshake import subject_of as subject_of
 from raftreg.service.causes import cause_of
 
 _NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
-# Of peers, observers and gateways, which renew theirs after a third of it (`raftreg.credentials.renewal`).
+# The lifetime for peers, observers and gateways, which renew after a third of it (`raftreg.credentials.renewal`).
 _CERTIFICATE_DAYS = 3 * 365
-# Of certificates that no running process renews.
+# The lifetime of certificates that no running process renews.
 _UNATTENDED_DAYS = 10 * 365
-# Longer than any installation: a later end must be copied to every machine by hand.
+# The authority outlasts any installation, because an extended certificate must be copied to every machine by hand.
 _AUTHORITY_DAYS = 30 * 365
 _SERVERS = ("peer", "observer", "gateway")
 # The clocks of new machines may be wrong; a certificate must not begin in their future.
 _BACKDATE = datetime.timedelta(days=1)
 # Long enough to bring new files to every machine.
 _EXPIRY_WARNING = datetime.timedelta(days=60)
-# As `getpeercert()` names them.
+# The names of a subject's fields in the result of `getpeercert()`.
 _FIELDS = {
     NameOID.COMMON_NAME: "commonName",
     NameOID.ORGANIZATIONAL_UNIT_NAME: "organizationalUnitName",
@@ -54,8 +54,10 @@ _FIELDS = {
 
 @dataclass(frozen=True)
 class Authority:
-    """Certificate and key of a cluster's authority. The key stays on the machine of `raftreg init`; no peer needs
-    it."""
+    """A signing certificate with its private key: the cluster's certificate authority, or a voter that signs renewals.
+
+    The key of the cluster's authority stays on the machine of `raftreg init`; no peer needs it.
+    """
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -69,14 +71,16 @@ def check_name(name: str, what: str = "name") -> str:
 
 
 def create_authority(cluster_id: str) -> Authority:
-    """A new authority, named after the cluster."""
+    """Create a self-signed certificate authority that is named after the cluster."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftreg {cluster_id}"[:64])])
     return Authority(_self_signed(subject, key), key)
 
 
 def extended(authority: Authority) -> x509.Certificate:
-    """The authority's certificate with a later end. Name and key stay, so it accepts all that the earlier one did."""
+    """Return the authority's certificate with a later expiry. Name and key stay, so issued certificates remain
+    valid.
+    """
     return _self_signed(authority.certificate.subject, authority.key, authority.certificate.not_valid_before_utc)
 
 
@@ -104,7 +108,9 @@ def save_authority(authority: Authority, directory: Path) -> None:
 
 
 def load_authority(directory: Path) -> Authority:
-    """Read the files of `save_authority`. Raises ConfigError when they do not belong together."""
+    """Read the certificate authority from ca.pem and ca.key. Raises ConfigError if they are unreadable or don't
+    match.
+    """
     files = directory / "ca.pem", directory / "ca.key"
     try:
         certificate = x509.load_pem_x509_certificate(files[0].read_bytes())
@@ -120,7 +126,7 @@ def load_authority(directory: Path) -> Authority:
 
 @dataclass(frozen=True)
 class Credentials:
-    """A certificate and its key. A peer also has an `issuing` certificate."""
+    """A certificate and its private key. A peer also has an `issuing` certificate, with which it signs renewals."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -128,7 +134,7 @@ class Credentials:
 
     @property
     def pem(self) -> bytes:
-        """The content of cert.pem."""
+        """The content of cert.pem: the certificate, followed by the issuing certificate if there is one."""
         return b"".join(certificate_pem(one) for one in (self.certificate, self.issuing) if one is not None)
 
 
@@ -139,7 +145,10 @@ def make(
     *,
     lifetime: datetime.timedelta | None = None,
 ) -> Credentials:
-    """A new key and certificate for `subject`; `hosts` as in `issue`. Raises ValueError for an invalid name or role."""
+    """Create a key and a certificate for `subject` in memory, with `hosts` as subject alternative names.
+
+    Raises ValueError for an invalid name or role.
+    """
     check_name(subject.name)
     if subject.role not in ROLES:
         raise ValueError(f"role {subject.role!r} is not one of {', '.join(ROLES)}")
@@ -169,7 +178,7 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
 
 
 def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
-    """Whether the file has a certificate of this authority for `subject`, or a renewal, that has not ended."""
+    """Return whether the file holds an unexpired certificate of this authority for `subject`, or a renewal of one."""
     try:
         found = x509.load_pem_x509_certificate(certificate.read_bytes())
         lineage.origin_of(found, [authority.certificate])
@@ -179,7 +188,7 @@ def was_issued(authority: Authority, subject: Subject, certificate: Path) -> boo
 
 
 def lifetime_of(role: str) -> datetime.timedelta:
-    """How long a certificate of this role lasts from its issue or renewal."""
+    """Return how long a certificate of this role is valid after its issue or renewal."""
     return datetime.timedelta(days=_CERTIFICATE_DAYS if role in _SERVERS else _UNATTENDED_DAYS)
 
 
@@ -203,7 +212,7 @@ def _sign(
 
 
 def _issuing(authority: Authority, name: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
-    """The certificate with which a peer signs renewals. It has the peer's key, and no role."""
+    """Create the intermediate certificate with which a peer signs renewals. It has the peer's key, and no role."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"renewals by {name}"[:64])])
     root = authority.certificate
     builder = _builder(subject, root.subject, key.public_key(), root.not_valid_after_utc, root.not_valid_before_utc)
@@ -264,13 +273,13 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def _purposes(role: str) -> list[x509.ObjectIdentifier]:
-    """Peers, observers and gateways are servers and clients, all others only clients."""
+    """Return a role's extended key usages: TLS client for all, and TLS server for peers, observers and gateways."""
     client = [ExtendedKeyUsageOID.CLIENT_AUTH]
     return [ExtendedKeyUsageOID.SERVER_AUTH, *client] if role in _SERVERS else client
 
 
 def general_name(host: str) -> x509.GeneralName:
-    """A name or address as an alternative name."""
+    """Convert a host name or IP address to a subject alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -278,19 +287,18 @@ def general_name(host: str) -> x509.GeneralName:
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """The key as a PEM file has it."""
+    """Encode the private key as unencrypted PEM."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def certificate_pem(certificate: x509.Certificate) -> bytes:
-    """The certificate as a PEM file has it."""
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
-    """Create the file with its final mode, so that a key is never readable by others."""
+    """Write and sync a new file. It is created with its final mode, so that a key is never readable by others."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
@@ -299,13 +307,13 @@ def _write(path: Path, data: bytes, mode: int) -> None:
 
 
 def subject_in(certificate: x509.Certificate) -> Subject:
-    """The subject of a certificate; its role is empty if the certificate is none of a cluster."""
+    """Return the identity in a certificate's subject. Its role is empty if the subject lacks a name or a known role."""
     fields = [[(_FIELDS[part.oid], part.value)] for part in certificate.subject if part.oid in _FIELDS]
     return subject_of({"subject": fields}) or Subject(certificate.subject.rfc4514_string(), "")
 
 
 def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
-    """Why the dates of the certificate from this file keep a process from connecting, now or soon."""
+    """Return a message if the certificate from `file` is not yet valid, has expired or expires soon; otherwise None."""
     now = datetime.datetime.now(datetime.UTC)
     begin = certificate.not_valid_before_utc
     end = certificate.not_valid_after_utc
@@ -320,7 +328,7 @@ def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
 
 
 class PemFiles(Protocol):
-    """A configuration's names of the authority's certificate, the own one, and its key."""
+    """The paths of a process's TLS files: the authority's certificate, its own certificate, and its private key."""
 
     @property
     def ca(self) -> Path: ...
@@ -331,25 +339,29 @@ class PemFiles(Protocol):
 
 
 def server_context(tls: PemFiles) -> ssl.SSLContext:
-    """For listeners. The handshake fails for clients without a certificate of the cluster's authority."""
+    """Return a TLS context for listeners, which accepts only clients with a certificate of the cluster's authority."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = handshake.Accepted
     return _prepared(context, tls)
 
 
 def client_context(tls: PemFiles) -> ssl.SSLContext:
-    """For dialling. The caller checks the name in the certificate of the other end; host names are not checked."""
+    """Return a TLS context for outgoing connections. It checks no host names, so the caller must check the subject."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.sslobject_class = False, handshake.Checked
     return _prepared(context, tls)
 
 
 def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
-    """Raises ConfigError with the name of a file that can't be used: OpenSSL's errors don't have it."""
+    """Configure a context for mutual TLS 1.3, load the certificates and the key into it, and return it.
+
+    Raises ConfigError with the name of an unusable file, which OpenSSL's own errors lack.
+    """
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
     context.sslsocket_class = handshake.CheckedSocket
-    # Every implementation of TLS 1.3 has this group. Others take up to ten times as long, whoever asks for them.
+    # Every implementation of TLS 1.3 has this group. Others take up to ten times as long, and any client could request
+    # them.
     context.set_ecdh_curve("prime256v1")
     for file in (tls.ca, tls.cert, tls.key):
         try:
@@ -370,7 +382,7 @@ def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
 
 
 def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLContext:
-    """For HTTP clients of the registry: the other end must be a voter or observer of the cluster.
+    """Return a TLS context for HTTP clients of the registry, which accepts only a voter or observer as the server.
 
     Without `observers` it must be a voter. A peer that forwards requests names their users, and sends this only to
     voters.

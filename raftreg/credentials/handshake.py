@@ -1,4 +1,4 @@
-"""What a TLS connection checks beyond OpenSSL: the origin of a renewed certificate, the role, and revocation."""
+"""TLS handshake checks beyond OpenSSL's: the original of a renewed certificate, the role, and revocation."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ from raftreg.service.causes import cause_of
 logger = logging.getLogger(__name__)
 
 ROLES = ("peer", "observer", "gateway", "client", "operator", "joiner")
-# More than a cluster has certificates in use.
+# The size of the cache of verified certificates: more than a cluster has in use.
 _ORIGINS_MAX = 16_384
 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """The process that a certificate names. `zone` is set for gateways only; `incarnation`, for peers: see
-    `raftreg.raft.membership`."""
+    """The identity that a certificate gives a process.
+
+    `zone` is set only for gateways. `incarnation` applies only to peers; see `raftreg.raft.membership`.
+    """
 
     name: str
     role: str
@@ -35,12 +37,12 @@ class Subject:
 
     @property
     def key(self) -> str:
-        """Tells callers apart where they share places or memory."""
+        """The role and name as one string, which identifies the caller in per-caller limits, such as that of memory."""
         return f"{self.role} {self.name}"
 
 
 def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
-    """The subject of a certificate from `getpeercert()`; None without a certificate, a name or a known role."""
+    """Return the subject in a result of `getpeercert()`, or None if it lacks a certificate, a name or a known role."""
     if not peercert:
         return None
     fields = {key: value for part in peercert.get("subject", ()) for key, value in part}
@@ -53,17 +55,18 @@ def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
 
 
 class Refused(ssl.SSLCertVerificationError):
-    """The certificate of the other end is refused here."""
+    """This process has rejected the certificate of the connection's other end."""
 
     def __str__(self) -> str:
         return str(self.args[0])
 
 
 class Checked(ssl.SSLObject):
-    """One end of a connection. After the handshake, `subject`, `origin` and `issued_us` describe the other end.
+    """A TLS connection that verifies the other end's identity in the cluster, and can be blocked after a revocation.
 
-    Once `refusal` is set, no byte passes in either direction, and the connection ends with its next use.
-    `is_revoked` marks one that stays open so that its caller can be told.
+    After the handshake, `subject`, `origin` and `issued_us` describe the other end. Once `refusal` is set, no byte
+    passes in either direction, and the connection ends with its next use. `is_revoked` marks a connection that stays
+    open despite a revocation, so that the client can get an error response.
     """
 
     roles: tuple[str, ...] | None = None
@@ -75,7 +78,7 @@ class Checked(ssl.SSLObject):
     issued_us: int
 
     def on_handshake(self, vet: Callable[[Checked], None]) -> None:
-        """Call `vet` when the other end is known, before any byte is passed on. It may set `refusal`."""
+        """Register `vet` to be called after the handshake, before any data pass. It may set `refusal`."""
         self._vet = vet
 
     def do_handshake(self) -> None:
@@ -98,7 +101,10 @@ class Checked(ssl.SSLObject):
             raise Refused(self.refusal)
 
     def _wrong_dates(self) -> str | None:
-        """Whose certificate has ended or not begun. OpenSSL keeps a refused certificate for clients only."""
+        """Return a message if the rejected certificate of the server has expired or is not yet valid; otherwise None.
+
+        OpenSSL keeps a rejected certificate only on the client's side.
+        """
         with suppress(AttributeError, TypeError, ValueError, IndexError):
             # Python has a public method for this from 3.13 on.
             pem = self._sslobj.get_unverified_chain()[0].public_bytes()  # type: ignore[attr-defined]
@@ -122,8 +128,10 @@ class Checked(ssl.SSLObject):
 
 
 class Accepted(Checked):
-    """The server's end of a connection. If the handshake fails, both ends can say why: this one logs it, and the alert
-    is sent. asyncio would close the connection before that."""
+    """The server's end of a TLS connection, which lets both ends report why a handshake has failed.
+
+    It logs the cause and sends the TLS alert. By itself, asyncio would close the connection before the alert is sent.
+    """
 
     _failure: tuple[object, ...] | None = None  # not the error itself: its traceback would keep this object alive
 
@@ -144,19 +152,21 @@ class Accepted(Checked):
 
 
 class ToRegistry(Checked):
-    """The handshake fails unless the other end is a registry peer, so that no request is sent to another server."""
+    """A client's TLS connection that accepts only a registry peer, so that no request is sent to another server."""
 
     roles: tuple[str, ...] = ("peer", "observer")
 
 
 class ToVoter(Checked):
-    """The handshake fails unless the other end is a voter."""
+    """A client's TLS connection that accepts only a voter as the server."""
 
     roles = ("peer",)
 
 
 class CheckedSocket(ssl.SSLSocket):
-    """A blocking connection, which checks the origin too."""
+    """A blocking TLS socket that also verifies that a renewed certificate derives from one which the authority
+    issued.
+    """
 
     def do_handshake(self, block: bool = False) -> None:
         super().do_handshake(block)

@@ -1,4 +1,4 @@
-"""The certificate of a running process, with TLS contexts that follow its files and refuse revoked certificates."""
+"""The certificate of a running process: reloading, renewal, and TLS contexts that refuse revoked certificates."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ from raftreg.storage.durable import replace_file
 logger = logging.getLogger(__name__)
 
 CHECK_S = 1.0
-"""How often the files and the clock are looked at: an operator who has copied new files waits for that."""
-# A renewal has years of time, and a zone may be cut off for months.
+"""The interval of the check for changed TLS files and a due renewal. It is short, since an operator may be waiting."""
+# Retries can be slow: a renewal starts years before the expiry, and a zone may be partitioned for months.
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
 
 Ask = Callable[[], Awaitable[bytes]]
-"""Gets a renewed certificate from the registry. Raises RegistryError."""
+"""A function that requests a renewed certificate from the registry. It raises RegistryError."""
 
 
 @dataclass(frozen=True)
 class Loaded:
-    """The content of the three files. `issuer` is there if this process can sign renewals."""
+    """The parsed content of ca.pem, cert.pem and key.pem. `issuer` is set if this process can sign renewals."""
 
     authorities: list[x509.Certificate]
     certificate: x509.Certificate
@@ -55,7 +55,7 @@ class Loaded:
 
     @staticmethod
     def read(files: PemFiles) -> Loaded:
-        """Raises ConfigError with the name of the file that can't be used."""
+        """Read and parse the TLS files. Raises ConfigError with the name of a file that can't be used."""
         certificates.client_context(files)  # for its errors
         try:
             authorities = x509.load_pem_x509_certificates(files.ca.read_bytes())
@@ -67,9 +67,11 @@ class Loaded:
         can_sign = issuer is not None and isinstance(key, ec.EllipticCurvePrivateKey)
         return Loaded(authorities, own, Authority(issuer, key) if can_sign else None)  # type: ignore[arg-type]
 
-    @cached_property  # it verifies signatures, and each status asks for it
+    @cached_property  # it verifies signatures, and each status request needs it
     def origin(self) -> x509.Certificate:
-        """Raises ValueError for a certificate of another authority."""
+        """The certificate as the authority issued it, before any renewal. Raises ValueError if the authority is
+        another.
+        """
         return lineage.origin_of(self.certificate, self.authorities)
 
     @property
@@ -80,7 +82,7 @@ class Loaded:
 
 
 class _Following(ssl.SSLContext):
-    """Makes each connection with the context of the latest files. Those that are open keep theirs."""
+    """A TLS context that creates each connection with the latest certificate files. Open connections are unaffected."""
 
     def __init__(self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> None:
         self.make = make
@@ -95,7 +97,12 @@ class _Following(ssl.SSLContext):
 
 
 class Holder:
-    """Raises ConfigError if the files can't be used. Its contexts are for the event loop, not for blocking sockets."""
+    """Manages the certificate of a running process: reloads and renews it, tracks revocations, and provides TLS
+    contexts.
+
+    The contexts are for the event loop, not for blocking sockets. The constructor raises ConfigError if the files can't
+    be used.
+    """
 
     def __init__(self, files: PemFiles) -> None:
         self._files = files
@@ -111,13 +118,19 @@ class Holder:
     # -- contexts -------------------------------------------------------------------------------------------------
 
     def server_context(self, *, admits_revoked: bool = False) -> ssl.SSLContext:
-        """As `certificates.server_context`. A listener that `admits_revoked` certificates must refuse each of their
-        requests (`revocation`); so it can say why."""
+        """Return a TLS context for listeners, which uses the latest certificate and refuses revoked clients.
+
+        With `admits_revoked`, a revoked client can connect and learn the reason. The listener must then refuse each of
+        its requests (see `revocation`).
+        """
         make = partial(certificates.server_context, self._files)
         return self._context(("server", admits_revoked), make, partial(self._vet, admits_revoked=admits_revoked))
 
     def client_context(self, *, checks_name: bool = False) -> ssl.SSLContext:
-        """As `certificates.client_context`. With `checks_name`, the other end must have the server name of the call."""
+        """Return a TLS context for outgoing connections, which uses the latest certificate and refuses revoked servers.
+
+        With `checks_name`, the server's certificate must have the name that the caller passes as the server name.
+        """
 
         def make() -> ssl.SSLContext:
             context = certificates.client_context(self._files)
@@ -127,7 +140,10 @@ class Holder:
         return self._context(("client", checks_name), make, self._vet)
 
     def api_client_context(self, *, observers: bool = True) -> ssl.SSLContext:
-        """As `certificates.api_client_context`."""
+        """Return a TLS context for clients of the registry's API, which uses the latest certificate.
+
+        The server must be a voter or, with `observers`, an observer, and must not be revoked.
+        """
         make = partial(certificates.api_client_context, self._files, observers=observers)
         return self._context(("api", observers), make, self._vet)
 
@@ -141,15 +157,15 @@ class Holder:
 
     @property
     def revocations(self) -> list[Revocation]:
-        """All that this process has learnt: the latest of each role and name."""
+        """The revocations that this process knows: the latest one for each role and name."""
         return [self._revocations[key] for key in sorted(self._revocations)]
 
     def is_authentic(self, revocation: Revocation) -> bool:
-        """Whether the cluster's authority has signed it."""
+        """Return whether the cluster's authority has signed the revocation."""
         return revocation.is_signed_by(self._loaded.authorities)
 
     def learn(self, revocations: Iterable[Revocation]) -> None:
-        """Refuse these certificates from now on, also on open connections. Forged ones are left out."""
+        """Refuse the revoked certificates from now on, also on open connections. Ignore forged revocations."""
         for one in revocations:
             known = self._revocations.get((one.role, one.name))
             if known is not None and known.issued_until >= one.issued_until:
@@ -163,7 +179,7 @@ class Holder:
                 connection.refusal = connection.refusal or self._refusal(connection)
 
     def revocation(self, role: str, name: str, issued_us: int) -> Revocation | None:
-        """The revocation that covers a certificate whose origin was issued at this time."""
+        """Return the revocation that applies to a certificate which the authority issued at `issued_us`, or None."""
         found = self._revocations.get((role, name))
         return found if found is not None and issued_us <= found.issued_until else None
 
@@ -184,12 +200,17 @@ class Holder:
     # -- renewal --------------------------------------------------------------------------------------------------
 
     def renewal_of(self, origin: x509.Certificate) -> bytes | None:
-        """A renewed certificate for another process; None if this one has no issuing certificate."""
+        """Sign a renewal of another process's certificate. Return it as PEM, or None if this process can't sign
+        renewals.
+        """
         return None if self._loaded.issuer is None else renewal.sign(self._loaded.issuer, origin)
 
     async def run(self, ask: Ask | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
-        """Follow the files, and renew when that is due; never returns. A voter signs for itself, and at once if one of
-        its `hosts` is not in its certificate. Others `ask`."""
+        """Reload the TLS files when they change, and renew the certificate when that is due. Runs until cancelled.
+
+        A voter signs its own renewal, and does so at once if one of its `hosts` is not in its certificate. Other
+        processes call `ask` for a renewal.
+        """
         backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True)
         again_at = 0.0
         while True:
@@ -225,7 +246,7 @@ class Holder:
             renewal.check(pem, loaded.certificate, loaded.authorities)
         else:
             raise ValueError("it has no issuing certificate. Replace this peer, which gives it a new certificate")
-        if self._stamps_now() != self._stamps:  # an operator's new files count
+        if self._stamps_now() != self._stamps:  # an operator's new files take precedence
             return
         try:
             target = self._files.target() if isinstance(self._files, WithRenewal) else self._files.cert.resolve()
@@ -239,8 +260,10 @@ class Holder:
     # -- files ----------------------------------------------------------------------------------------------------
 
     def reload(self) -> None:
-        """Use the files for new connections if they have changed. While they can't be used, as when only some are
-        copied yet, the earlier ones stay in use."""
+        """Load the TLS files for new connections if they have changed.
+
+        While they are unusable, for example because only some have been copied, the previous ones stay in use.
+        """
         stamps = self._stamps_now()
         if stamps == self._stamps:
             return
@@ -272,11 +295,13 @@ class Holder:
     # -- status ---------------------------------------------------------------------------------------------------
 
     def ends(self) -> tuple[float, float]:
-        """When the certificate in use ends, and that of its authority, in seconds since 1970."""
+        """Return the expiry times of the certificate in use and of its authority, in seconds since 1970."""
         return self._loaded.certificate.not_valid_after_utc.timestamp(), self._authority.not_valid_after_utc.timestamp()
 
     def problem(self) -> str | None:
-        """What keeps this process from connecting, now or later; None: all is well."""
+        """Return a message on the certificate problems that keep this process from connecting, now or later, or
+        None.
+        """
         own = self._loaded.certificate
         files = self._files
         try:
@@ -290,7 +315,7 @@ class Holder:
 
 
 def _replace(file: Path, pem: bytes) -> None:
-    """Replace the file and keep its mode. Several processes may share it, and renew it at the same moment."""
+    """Replace a certificate file and keep its mode. This takes a lock, since several processes may renew it at once."""
     directory = os.open(file.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""Invitations of new machines, each of which only one machine can fetch.
+"""Single-use invitations, which a new peer or gateway fetches with its join token.
 
 The first request for an invitation *claims* it with a secret that stays in the directory of the new peer or gateway.
 So a command that was interrupted can be repeated there, and the token is worthless anywhere else.
@@ -31,20 +31,24 @@ class _Kept:
 
 
 class Invitations:
-    """The latest KEPT_MAX sealed invitations, in memory, for KEPT_S each."""
+    """An in-memory store of sealed invitations for joining machines. It keeps the latest KEPT_MAX, each for KEPT_S."""
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
 
     def keep(self, join: str, sealed: bytes) -> None:
-        """Repeating it does not undo a claim."""
+        """Store a sealed invitation under the ID `join`. An existing invitation, and any claim to it, stays
+        unchanged.
+        """
         if join not in self._kept:
             self._kept = dict([*self._kept.items()][1 - KEPT_MAX :])
             self._kept[join] = _Kept(sealed, time.monotonic())
 
     def take(self, join: str, claim: str | None) -> bytes | None:
-        """The invitation; None if it is unknown or has expired. Raises Conflict if it was taken with another `claim`.
-        A request without one can't be repeated."""
+        """Return the invitation `join` and bind it to the secret `claim`. Return None if it is unknown or has expired.
+
+        Raises Conflict if it was taken with another claim. A request without a claim can't be repeated.
+        """
         kept = self._kept.get(join)
         if kept is None or time.monotonic() - kept.since >= KEPT_S:
             return None
@@ -60,7 +64,10 @@ class Invitations:
 
 @contextmanager
 def claim_of(directory: Path, join: str) -> Iterator[str]:
-    """Yield the claim of `directory` to an invitation. If the block fails, what was made for it is removed."""
+    """Yield the secret with which `directory` claims the invitation `join`; it is derived from a file in the directory.
+
+    File and directory are created if needed, and are then removed again if the block fails.
+    """
     directory = directory.resolve()
     file = directory / CLAIM_FILE
     was_there = directory.exists()

@@ -1,8 +1,8 @@
-"""What ties a renewed certificate to the one that the authority issued, its *origin*.
+"""Links a renewed certificate to its *origin*: the original certificate that the authority issued.
 
 The authority's key is offline, so voters sign renewals, each with an issuing certificate of its own. OpenSSL would
 accept whatever such a voter signs. Therefore a renewed certificate contains its origin, and is accepted only with the
-subject and the key of that. So a voter can move the end of a certificate, but it can't make an identity.
+origin's subject and key. So a voter can extend a certificate, but it can't create an identity.
 
 Origin and time of issue are URIs among the alternative names. Prometheus can't read an extension whose object
 identifier is made from a UUID.
@@ -24,27 +24,33 @@ _RENEWAL_BYTES_MAX = 8 << 10
 
 
 def issued_name(time_us: int) -> x509.GeneralName:
-    """The alternative name that says when the authority issued a certificate."""
+    """Return the subject alternative name that records when the authority issued a certificate."""
     return x509.UniformResourceIdentifier(f"{_ISSUED}{time_us}")
 
 
 def origin_name(origin: x509.Certificate) -> x509.GeneralName:
-    """The alternative name that holds the origin of a renewed certificate."""
+    """Return the subject alternative name that embeds the original certificate in a renewed one."""
     return x509.UniformResourceIdentifier(
         _ORIGIN + base64.urlsafe_b64encode(origin.public_bytes(Encoding.DER)).decode()
     )
 
 
 def issued_us(origin: x509.Certificate) -> int:
-    """When the authority issued it, in microseconds since 1970; 0 if it does not say, so that every revocation of its
-    name covers it."""
+    """Return when the authority issued a certificate, in microseconds since 1970.
+
+    The result is 0 if the certificate doesn't record that, so that every revocation of its name applies to it.
+    """
     text = _value(origin, _ISSUED)
     return int(text) if text.isdecimal() else 0
 
 
 def origin_of(certificate: x509.Certificate, authorities: Sequence[x509.Certificate]) -> x509.Certificate:
-    """The certificate itself if one of the authorities signed it, otherwise its origin. Raises ValueError if it has
-    none with its subject and key. Dates are not checked, nor the signature of a renewal: OpenSSL does that."""
+    """Return the original certificate that one of the authorities issued: `certificate` itself, or the one embedded in
+    it.
+
+    Raises ValueError if there is no original with the same subject and key. Neither dates nor the signature of a
+    renewal are checked: OpenSSL does that.
+    """
     if signer_of(certificate, authorities) is not None:
         return certificate
     try:
@@ -60,7 +66,7 @@ def origin_of(certificate: x509.Certificate, authorities: Sequence[x509.Certific
 
 
 def signer_of(certificate: x509.Certificate, candidates: Iterable[x509.Certificate]) -> x509.Certificate | None:
-    """The candidate whose key has signed the certificate."""
+    """Return the candidate whose key has signed the certificate, or None."""
     for candidate in candidates:
         try:
             certificate.verify_directly_issued_by(candidate)
@@ -71,8 +77,10 @@ def signer_of(certificate: x509.Certificate, candidates: Iterable[x509.Certifica
 
 
 def signs_certificates(certificate: x509.Certificate, *, through_voters: bool = False) -> bool:
-    """Whether it may sign certificates; with `through_voters`, also issuing certificates. The authorities of earlier
-    releases may not."""
+    """Return whether this is a CA certificate; with `through_voters`, whether it also allows intermediate CAs.
+
+    Voters need intermediates to sign renewals. The authorities of earlier releases don't allow them.
+    """
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound:
@@ -81,7 +89,7 @@ def signs_certificates(certificate: x509.Certificate, *, through_voters: bool = 
 
 
 def alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
-    """All of them, in their order."""
+    """Return the certificate's subject alternative names, in their order."""
     try:
         return list(certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
     except x509.ExtensionNotFound:

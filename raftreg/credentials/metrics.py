@@ -1,4 +1,4 @@
-"""When the certificates of a process end, as a metric."""
+"""The Prometheus metric for the expiry times of a process's certificates."""
 
 from __future__ import annotations
 
@@ -12,14 +12,18 @@ from raftreg.credentials.holder import Holder
 
 
 class CertificateMetrics(Collector):
-    """`cluster` is the certificate of the cluster's authority, `group` that of a group's own."""
+    """Exports the expiry times of a process's certificates and of their authorities.
+
+    `cluster` holds the certificate from the cluster's authority, and `group` the one from a gateway group's own
+    authority.
+    """
 
     def __init__(self, package: str, cluster: Holder | None, group: Holder | None = None) -> None:
         self._package = package
         self._holders = {("own", "authority"): cluster, ("group", "group_authority"): group}
 
     def collect(self) -> Iterator[Metric]:
-        """Return the values of the certificates in use."""
+        """Yield a gauge with the expiry time of each certificate in use."""
         name = f"{self._package}_certificate_end_timestamp_seconds"
         ends = GaugeMetricFamily(name, "When a certificate in use expires.", labels=["certificate"])
         for labels, holder in self._holders.items():

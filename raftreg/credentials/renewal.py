@@ -1,4 +1,4 @@
-"""Renewal: the same subject and key with a later end, signed by a voter (`raftreg.credentials.lineage`).
+"""Renews certificates: a voter signs the same subject and key with a later expiry (`raftreg.credentials.lineage`).
 
 The key stays, so nothing secret travels, and one rename of cert.pem completes a renewal.
 """
@@ -19,19 +19,24 @@ from raftreg.credentials import certificates, lineage
 from raftreg.credentials.certificates import Authority, PemFiles
 from raftreg.service.causes import cause_of
 
-# A process asks when a third of the life has passed. So a zone can be cut off for the other two thirds.
+# A process renews after a third of the lifetime. So a zone can be partitioned for the other two thirds.
 _REMAINING_WHEN_DUE = 2 / 3
 
 
 def is_due(certificate: x509.Certificate, role: str, authority: x509.Certificate) -> bool:
-    """Whether it is time to renew, and the authority lasts long enough for a later end."""
+    """Return whether a certificate should be renewed: a third of its lifetime has passed, and the authority outlasts
+    it.
+    """
     end = certificate.not_valid_after_utc
     remaining = end - datetime.datetime.now(datetime.UTC)
     return end < authority.not_valid_after_utc and remaining < certificates.lifetime_of(role) * _REMAINING_WHEN_DUE
 
 
 def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ()) -> bytes:
-    """The renewed certificate and that of `issuer`, as cert.pem has them. `hosts` are further alternative names."""
+    """Sign a renewal of the certificate `origin`, with `hosts` as additional subject alternative names.
+
+    Return the content of cert.pem: the renewed certificate, followed by the issuer's.
+    """
     role = certificates.subject_in(origin).role
     end = datetime.datetime.now(datetime.UTC) + certificates.lifetime_of(role)
     builder = x509.CertificateBuilder(
@@ -49,8 +54,10 @@ def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ())
 
 
 def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certificate]) -> None:
-    """Raise ValueError unless a voter's answer is a renewal of `own` that ends later and that others will accept.
-    Otherwise a stolen voter could lock out whoever asks it."""
+    """Raise ValueError unless `pem`, a voter's response, is a valid renewal of `own` with a later expiry.
+
+    Without this check, a compromised voter could lock out every process that requests a renewal from it.
+    """
     try:
         renewed, issuer = x509.load_pem_x509_certificates(pem)
         _ = renewed.extensions, renewed.signature_hash_algorithm, issuer.extensions  # they are parsed at first use
@@ -78,8 +85,11 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
 
 
 def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
-    """Raise ValueError unless a handshake with `pem` in the place of cert.pem succeeds: OpenSSL refuses encodings that
-    the parser of `check` accepts. Raises OSError if `directory`, by default that of cert.pem, is not writable."""
+    """Test a renewed certificate in an in-memory TLS handshake, and raise ValueError if that fails.
+
+    OpenSSL refuses some encodings that the parser of `check` accepts. Raises OSError if `directory`, by default that of
+    cert.pem, is not writable.
+    """
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     dialling.check_hostname, dialling.verify_mode, listening.verify_mode = False, ssl.CERT_NONE, ssl.CERT_REQUIRED

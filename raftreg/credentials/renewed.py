@@ -1,4 +1,4 @@
-"""Where a renewed certificate is kept if the configured one is read-only."""
+"""Keeps a renewed certificate in the data directory if the configured certificate is read-only."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from raftreg.credentials.certificates import PemFiles
 
 @dataclass(frozen=True)
 class WithRenewal:
-    """The configured files, with the renewal in `data_dir` in place of cert.pem once there is one.
+    """The paths of the configured TLS files, except that `cert` is the renewed certificate in `data_dir`, if one
+    exists.
 
-    A renewal is named after the content that it renews, so an operator's new certificate counts at once.
+    That file is named after the hash of the configured certificate, so an operator's new certificate takes effect at
+    once.
     """
 
     configured: PemFiles
@@ -41,7 +43,7 @@ class WithRenewal:
         return self.data_dir / f"renewed-{hashlib.sha256(self.configured.cert.read_bytes()).hexdigest()[:16]}.pem"
 
     def target(self) -> Path:
-        """The file that the next renewal replaces or creates. Raises OSError."""
+        """Return the file that the next renewal replaces or creates. Raises OSError."""
         cert = self.cert.resolve()
         # For root too, a mode without the write bit means read-only.
         is_writable = os.access(cert.parent, os.W_OK) and cert.parent.stat().st_mode & stat.S_IWUSR

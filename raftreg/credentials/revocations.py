@@ -1,4 +1,4 @@
-"""Revocations: the authority's signed word that the certificates of a name which it issued until a time are stolen.
+"""Revocations: statements, signed by the authority, that a name's certificates issued up to some time are invalid.
 
 A renewal has the time of issue of its origin, so it is revoked with that. The signature lets a process accept a
 revocation from any source and never forget it: a stolen voter can neither forge one nor take one back.
@@ -22,7 +22,10 @@ _ALGORITHM = ec.ECDSA(hashes.SHA256())
 
 
 class Revocation(msgspec.Struct, frozen=True):
-    """`issued_until` is in microseconds since 1970, by the clock that also dates certificates."""
+    """The authority's signed statement that the certificates of a role and name issued up to a time are invalid.
+
+    `issued_until` is in microseconds since 1970, by the clock that also dates certificates.
+    """
 
     role: str
     name: str
@@ -31,7 +34,7 @@ class Revocation(msgspec.Struct, frozen=True):
 
     @staticmethod
     def make(authority: Authority, role: str, name: str) -> Revocation:
-        """Revoke all certificates of this role and name that exist now."""
+        """Create and sign a revocation of all certificates of this role and name that exist now."""
         until = time.time_ns() // 1000
         return Revocation(role, name, until, authority.key.sign(_signed(role, name, until), _ALGORITHM))
 
@@ -51,5 +54,5 @@ class Revocation(msgspec.Struct, frozen=True):
 
 
 def _signed(role: str, name: str, issued_until: int) -> bytes:
-    """No certificate begins like this, and no two revocations give the same bytes."""
+    """Return the bytes that a revocation's signature covers. They differ from any certificate or other revocation."""
     return b"raftreg revocation " + msgspec.json.encode([role, name, issued_until])

@@ -1,1 +1,3 @@
-"""The library that both programs share: settings, logs, causes of errors, delays, tables. It knows no registry."""
+"""The library that registry and gateway share, such as settings, logging and retries. It doesn't import the
+registry.
+"""

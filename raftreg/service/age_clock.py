@@ -1,4 +1,4 @@
-"""The clock by which the age of a copy is told: it also counts time in which the machine was suspended.
+"""A clock for measuring the staleness of replicated data, which also counts time in which the machine was suspended.
 
 Monotonic clocks stand still in a suspended machine, and a copy would look as young as before. CLOCK_BOOTTIME counts the
 suspension of a physical machine. That of a virtual one shows only when its wall clock is set right, so every step ahead
@@ -10,18 +10,18 @@ from __future__ import annotations
 import time
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_STEP_MIN_S = 0.05  # NTP moves a clock that is less wrong slowly
+_STEP_MIN_S = 0.05  # NTP corrects smaller errors gradually
 
 
 class AgeClock:
-    """The clock of one process."""
+    """A monotonic clock that also counts suspensions of the machine, and forward steps of the wall clock."""
 
     def __init__(self) -> None:
         self._stepped_s = 0.0
         self._wall_ahead_s = time.time() - time.clock_gettime(_BOOT_CLOCK)
 
     def __call__(self) -> float:
-        """Seconds since an arbitrary moment."""
+        """Return the seconds since an arbitrary fixed moment."""
         now = time.clock_gettime(_BOOT_CLOCK)
         wall_ahead_s = time.time() - now
         step_s = wall_ahead_s - self._wall_ahead_s

@@ -1,4 +1,4 @@
-"""Delays between attempts that failed."""
+"""Exponential backoff between retries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import random
 
 
 class Backoff:
-    """Delays that double from `min_s` up to `max_s`.
+    """Exponential backoff: retry delays that double from `min_s` up to `max_s`.
 
     With `jitter`, each delay is drawn at random between 0 and that value, so that clients which failed at the same
     moment don't return at the same moment.
@@ -25,5 +25,5 @@ class Backoff:
         return random.uniform(0, bound_s) if self._jitter else bound_s
 
     def reset(self) -> None:
-        """Begin again at `min_s`: an attempt succeeded."""
+        """Start again at `min_s`, after an attempt has succeeded."""
         self._bound_s = self._min_s

@@ -1,4 +1,4 @@
-"""Why a file, a connection or a certificate can't be used, in words for the person who has to correct it."""
+"""Turns exceptions of files, connections and certificates into explanations for the person who must fix the problem."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ALERTS = {
     "HTTP_REQUEST": "the request came without TLS: write https:// instead of http://",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has sent no certificate",
 }
-# What aiohttp says when the other end closes a connection instead of answering.
+# aiohttp's messages when the other end closes a connection instead of responding.
 _CLOSED = ("Server disconnected", "Can not write request body")
 _ADVICE = {
     errno.EACCES: "run the command as the owner, or change the permissions",
@@ -38,7 +38,7 @@ _ADVICE = {
 
 
 def cause_of(error: BaseException) -> str:
-    """The cause as the end of a sentence, with advice where the system's own words have none."""
+    """Describe an exception in a phrase for the end of an error message, with a remedy for common causes."""
     # aiohttp's errors contain the one that matters.
     error = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     if isinstance(error, ssl.SSLCertVerificationError) and hasattr(error, "verify_code"):
@@ -67,7 +67,7 @@ def _refused_certificate(error: ssl.SSLCertVerificationError) -> str:
 
 
 def _system(error: OSError) -> str:
-    """An error of the operating system: the file, what is wrong, what to do."""
+    """Describe an OSError: the file or address, the problem, and a remedy if one is known."""
     what = os.strerror(error.errno or 0) if (error.errno or 0) > 0 else str(error.strerror)
     # asyncio puts the address of a listener into the text.
     address = re.search(r"address \('([^']*)', (\d+)", str(error))

@@ -1,4 +1,4 @@
-"""A server that fails to start closes what it has opened, and reports the first error even if that fails too.
+"""Context managers that close what a server has opened when its start fails, without hiding the original error.
 
 A store always has a write transaction, whose lock belongs to one thread. If the garbage collector frees the store in
 another thread, the next LMDB lock of the first one can crash the process.

@@ -1,21 +1,29 @@
-"""What `zonegw server backup` reports of a server: to its gateway, which passes it on to the registry."""
+"""Findings: the per-server results that `zonegw server backup` reports through its gateway to the registry."""
 
 from typing import Literal, TypedDict
 
 FINDINGS_MAX = 200
-"""In one request, and in one command of the registry."""
+"""The most per-server results of a backup run in one request, and in one command of the registry."""
 CHARS_MAX = 255
-"""Of each string in a finding."""
+"""The maximum length of each string in a `Finding`."""
 
 Result = Literal["pending", "backed_up", "skipped", "failed", "excluded", "not_chosen", "deleted", "unknown"]
-"""`pending`: a run has chosen the server, and has no result yet. `not_chosen`: the options of no run have chosen it, so
-it is excluded unless it has backups. `deleted`: Nova has a record of its delete. `unknown`: Nova has no record."""
+"""The outcome of a backup run for one server.
+
+- `pending`: a run has chosen the server, and has no result yet.
+- `not_chosen`: no run's options have chosen the server, so it is excluded unless it has backups.
+- `deleted`: Nova has a record of the server's deletion.
+- `unknown`: Nova has no record of the server.
+"""
 Lack = Literal["volumes", "vtpm", "ephemeral"]
 
 
 class Finding(TypedDict):
-    """It replaces the server's previous one. `lacks` is what the server has and no backup holds. `time` is when the
-    run began, in microseconds by the gateway's clock."""
+    """The result of a backup run for one server. It replaces the server's previous result.
+
+    `lacks` lists the parts of the server that no backup holds. `time` is the start of the run, in microseconds by the
+    gateway's clock.
+    """
 
     server: str
     project: str

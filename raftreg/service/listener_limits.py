@@ -11,7 +11,7 @@ MIB = 1 << 20
 
 @dataclass(frozen=True)
 class ListenerLimits:
-    """They protect a process without configuration. `raftreg.listeners` enforces them."""
+    """Limits on connections and slow clients, whose defaults protect a process. `raftreg.listeners` enforces them."""
 
     connections_max: Count = 4096
     """Connections that are open at once, at all listeners together; at most half of the files that the process may

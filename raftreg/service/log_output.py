@@ -1,6 +1,6 @@
-"""How records of the log become lines, and how these reach standard error without making the process wait.
+"""Formats log records, and writes them to standard error without blocking the process.
 
-Messages and fields hold text of clients. No line has control characters, or the credentials or query of a URL.
+Messages and fields contain input from clients. No line has control characters, or the credentials or query of a URL.
 """
 
 from __future__ import annotations
@@ -16,21 +16,23 @@ from collections.abc import Callable, Mapping
 import orjson
 
 BUFFER_BYTES_MAX = 8 << 20
-"""Lines that wait for the destination: several seconds of the highest rate of writes. Further ones are counted."""
+"""The size of the buffer for unwritten log lines: several seconds at peak load. Further lines are dropped and
+counted.
+"""
 FIELD_CHARS_MAX = 1000
-"""Longer values are cut. A reason with its cause has a few hundred characters."""
-# After each write, so that a busy process writes many lines at once.
+"""The length to which the values of log fields are truncated. A reason with its cause has a few hundred characters."""
+# The pause after each write, so that a busy process writes many lines at once.
 _PAUSE_S = 0.02
-# How often counts of dropped lines are looked for while nothing is logged.
+# How often the counts of dropped lines are polled while nothing is logged.
 _IDLE_S = 1.0
-# A process that ends waits so long for its last lines.
+# How long an exiting process waits for its last lines to be written.
 _FLUSH_S = 1.0
 
 _HIDDEN = "[hidden]"
 _URL = re.compile(r"(?<=\w://)\S+")
 _PARAMETER = re.compile(r"(?<=[?&])[\w.%-]+=\S+")
 _PORT = re.compile(r"\d{0,5}\W*")
-# A value that needs no care, as most do.
+# Matches a value that needs no quoting or escaping, as most values do.
 _is_plain = re.compile(rf"[\w./@+-]{{1,{FIELD_CHARS_MAX}}}", re.ASCII).fullmatch
 _is_phrase = re.compile(rf"[\w./@+ -]{{1,{FIELD_CHARS_MAX}}}", re.ASCII).fullmatch
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))} | {0x2028: "\\u2028", 0x2029: "\\u2029"}
@@ -44,7 +46,11 @@ def without_secrets(text: str) -> str:
 
 
 def _public_part(found: re.Match[str]) -> str:
-    """A password may hold any character, and a message may have cut the URL in the middle of it."""
+    """Return the matched part of a URL, after its scheme, with credentials and query hidden.
+
+    If the URL is ambiguous, all of it is hidden: a password may contain any character, and a message may have truncated
+    the URL in the middle of the password.
+    """
     place, *query = re.split("[?#]", found[0], maxsplit=1)
     _, at, place = place.rpartition("@")
     host = place.partition("/")[0].rpartition("]")[2]
@@ -54,7 +60,7 @@ def _public_part(found: re.Match[str]) -> str:
 
 
 def _printable(text: str) -> str:
-    """Bytes of a header that are not UTF-8 arrive as surrogates, which can't be encoded."""
+    """Escape control characters and surrogates. Header bytes that are not UTF-8 arrive as unencodable surrogates."""
     return text if text.isprintable() else text.translate(_ESCAPES).encode(errors="backslashreplace").decode()
 
 
@@ -76,7 +82,7 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class TextLines(logging.Formatter):
-    """`TIME PROCESS LEVEL LOGGER: MESSAGE name=value ...`. The lines of a traceback are indented."""
+    """Formats log records as `TIME PROCESS LEVEL LOGGER: MESSAGE name=value ...`, with tracebacks indented below."""
 
     def __init__(self, process: str) -> None:
         super().__init__()
@@ -99,7 +105,7 @@ class TextLines(logging.Formatter):
 
 
 class JsonLines(logging.Formatter):
-    """One JSON object per line, with the time in UTC."""
+    """Formats log records as one JSON object per line, with the time in UTC."""
 
     def __init__(self, process: str) -> None:
         super().__init__()
@@ -126,10 +132,11 @@ def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> list[
 
 
 class BackgroundWriter(logging.Handler):
-    """Writes lines to a file descriptor in a thread of its own.
+    """A log handler that writes to a file descriptor in its own thread, so that logging never waits for the
+    destination.
 
-    Lines for which a blocked destination leaves no room, and those that a full one refuses, are counted; the count is
-    written when the destination takes lines again. `notices` returns further records that are due, such as counts.
+    Lines are dropped and counted if the buffer is full or the write fails. The count is logged when the destination
+    accepts lines again. `notices` is polled for further records to write, such as counts.
     """
 
     def __init__(
@@ -144,7 +151,7 @@ class BackgroundWriter(logging.Handler):
         self._bytes_max = bytes_max
         self._changed = threading.Condition()
         self._lines: list[bytes] = []
-        # Of the lines that wait or are being written.
+        # The size of the lines that wait or are being written.
         self._bytes = 0
         self._lost = 0
         self._is_in_line = self._is_closed = False
@@ -168,7 +175,7 @@ class BackgroundWriter(logging.Handler):
         return f"{self.format(record)}\n".encode()
 
     def flush(self) -> None:
-        """Wait for the lines so far, but not for a destination that is blocked."""
+        """Wait until the buffered lines are written, but at most `_FLUSH_S`, since the destination may be blocked."""
         with self._changed:
             self._changed.wait_for(lambda: not self._bytes, _FLUSH_S)
 
@@ -200,7 +207,10 @@ class BackgroundWriter(logging.Handler):
             time.sleep(_PAUSE_S)
 
     def _write(self, data: bytes) -> int:
-        """Return how many lines were not written. A line that a failure has cut is ended before the next one."""
+        """Write `data` to the descriptor, and return how many of its lines were not written.
+
+        If an earlier failure has left a partial line, that line is terminated first.
+        """
         start = written = 0
         if data and self._is_in_line:
             data = b"\n" + data
@@ -219,7 +229,7 @@ class BackgroundWriter(logging.Handler):
 
 
 def notice(message: str, *arguments: object, **fields: object) -> logging.LogRecord:
-    """Return a warning of the log about itself."""
+    """Return a warning record about the logging itself, such as a count of dropped lines."""
     record = logging.LogRecord("raftreg.service.logs", logging.WARNING, "", 0, message, arguments, None)
     record.fields = fields
     return record

@@ -1,4 +1,4 @@
-"""The log of a long-running process: its settings, the lines of requests, and the bounds of what repeats.
+"""Logging for long-running processes: its settings, the request log, and rate limits for repeated lines.
 
 A line that repeats is written once, and then at a bounded rate. `raftreg.service.log_output` formats and writes it.
 """
@@ -18,36 +18,44 @@ from typing import Literal, get_args
 from raftreg.service.log_output import BackgroundWriter, JsonLines, TextLines, notice
 
 REPEAT_S = 300.0
-"""How long a repeated line is only counted. Seldom enough for a cause that lasts for days, often enough for somebody
-who has just tried to remove it."""
+"""How long repetitions of a log line are only counted, before the line is written again.
+
+That is seldom enough for a problem that lasts for days, and often enough for an operator who has just tried a fix.
+"""
 LINES_MAX = 20
-"""Different lines of one place in the code that are written per period: such lines differ by a name or a number."""
+"""The most distinct lines that one logging call writes per `REPEAT_S`. Such lines differ by a name or a number."""
 
 STATE_CHANGE = {"state_change": True}
 """Value of `extra` for a line that reports a new state, such as "up" after "down". It is always written."""
 
 FLOOD_S = 10.0
-"""The period of the next two bounds."""
+"""The period to which the rate limits `FAILURES_OF_CALLER_MAX` and `FAILURES_MAX` apply."""
 FAILURES_OF_CALLER_MAX = 100
-"""Lines of one caller's refused or failed requests. Enough to see what a client in a loop does wrong."""
+"""The most log lines per `FLOOD_S` for one caller's refused or failed requests: enough to debug a looping client."""
 FAILURES_MAX = 1000
-"""The same for all known callers together, and for all unknown ones: each about 30 KB per second."""
+"""The most log lines per `FLOOD_S` for refused or failed requests, about 30 KB per second.
+
+The limit applies once to all authenticated callers together, and once to all other callers.
+"""
 
 Level = Literal["debug", "info", "warning", "error"]
 Format = Literal["text", "json"]
 Outcome = Literal["read", "changed", "refused", "failed"]
-"""`refused`: the request was wrong or not allowed. `failed`: it could not be carried out, or its transfer broke."""
+"""How a request has ended, as the request log reports it.
+
+`refused` means that it was invalid or not allowed; `failed`, that it could not be carried out or its transfer broke.
+"""
 
 _STDERR = 2
 REQUESTS = logging.getLogger("request")
 _LEVELS = {"read": logging.DEBUG, "changed": logging.INFO, "refused": logging.WARNING, "failed": logging.WARNING}
-# The fields that name a caller; none: all that have no count of their own.
+# The log fields that identify a caller. The empty tuple stands for all callers that have no count of their own.
 _Caller = tuple[tuple[str, object], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class LogRules:
-    """The log, which goes to standard error."""
+    """The table `[log]`: level and format of the log, which goes to standard error."""
 
     level: Level = "info"
     """With "info", each request that changed something or failed has a line. "warning" leaves out the changes, "debug"
@@ -57,7 +65,7 @@ class LogRules:
 
 
 class RepeatFilter(logging.Filter):
-    """Passes each line once per `REPEAT_S`, and then with the number of its repetitions."""
+    """A log filter that passes a repeated line only once per `REPEAT_S`, with the number of suppressed repetitions."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
@@ -89,7 +97,11 @@ class RepeatFilter(logging.Filter):
 
 
 def _gist(record: logging.LogRecord) -> str:
-    """What makes a line a new one. An exception is the same wherever a request's ID differs."""
+    """Return the string by which repetitions of a log record are recognised.
+
+    A record with an exception is identified by its template and by the exception's type and source line, so that a
+    different request ID doesn't make it a new line.
+    """
     error = record.exc_info[1] if record.exc_info else None
     if error is None or error.__traceback__ is None:
         return record.getMessage()
@@ -98,7 +110,7 @@ def _gist(record: logging.LogRecord) -> str:
 
 
 class _RequestRecord(logging.LogRecord):
-    """Has what differs between the lines of requests. The rest is the same for all, and costs more than that."""
+    """A cheap log record for requests. It copies the fields that are the same for all, instead of computing them."""
 
     _COMMON = vars(logging.LogRecord(REQUESTS.name, 0, "", 0, "", (), None))
 
@@ -112,9 +124,9 @@ class _RequestRecord(logging.LogRecord):
 
 
 def request_ended(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
-    """Write the line of a request, or of work that a request began. Fields that are None are left out.
+    """Log the end of a request, or of work that a request has started. Fields that are None are left out.
 
-    These lines never count as repetitions. Those of failures are bounded by `FloodFilter`.
+    These lines never count as repetitions. `FloodFilter` limits the rate of those that report failures.
     """
     level = logging.ERROR if is_error else _LEVELS[outcome]
     if REQUESTS.isEnabledFor(level):  # the logger itself would search the stack for a caller that is always the same
@@ -158,7 +170,9 @@ class FloodFilter(logging.Filter):
         return True
 
     def notices(self) -> list[logging.LogRecord]:
-        """Begin the next period if it is time; return the counts of the one that has ended."""
+        """Start the next rate-limit period if it is due, and return records that count the lines dropped in the last
+        one.
+        """
         with self._lock:
             if self._clock() < self._until:
                 return []
@@ -170,7 +184,7 @@ class FloodFilter(logging.Filter):
 
 
 def formatted(name: str, message: str) -> str:
-    """Return a line for standard output in the form of the log: most supervisors put both into one file."""
+    """Format a message for standard output like a log line, since most supervisors put both streams into one file."""
     record = logging.LogRecord(name, logging.INFO, "", 0, message, (), None)
     return next((handler.format(record) for handler in logging.getLogger().handlers), message)
 

@@ -60,7 +60,7 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether the caller runs in this thread."""
+        """Whether the caller runs in the event loop's thread."""
         return asyncio._get_running_loop() is self._loop
 
     def call(self, function: Callable[[], Awaitable[_Result]]) -> _Result:
@@ -100,7 +100,10 @@ class LoopThread:
 
     @contextmanager
     def _wakeup(self) -> Iterator["_Wakeup"]:
-        """Yield a wakeup that suits the caller. If the loop is still open, the thread's end sets it at the latest."""
+        """Yield an event on which the calling native or green thread can wait.
+
+        If the loop is still open, the event is set at the latest when the loop's thread ends.
+        """
         wakeup: _Wakeup
         if socket.socket is unpatched.original("socket", "socket"):
             wakeup = _NativeWakeup()
@@ -250,7 +253,10 @@ _Wakeup = _NativeWakeup | _GreenWakeup | _PolledWakeup
 
 
 class _UnpatchedSelector(selectors._PollLikeSelector):
-    """`selectors.PollSelector`, which eventlet removes. Unlike epoll, poll has no state that a forked child shares."""
+    """A replacement for `selectors.PollSelector`, which eventlet removes.
+
+    Unlike epoll, poll has no state that a forked child shares.
+    """
 
     _EVENT_READ = select.POLLIN
     _EVENT_WRITE = select.POLLOUT

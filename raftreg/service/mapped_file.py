@@ -1,4 +1,4 @@
-"""The length of LMDB's file. LMDB maps it into memory, and a process that reads beyond its end is killed (SIGBUS)."""
+"""Opens LMDB files safely for reading, and pads truncated ones: reading beyond a mapped file's end causes SIGBUS."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _GROWTH_MAX_BYTES = 256 << 20
 
 
 def reader_map_bytes(directory: Path) -> int:
-    """Return the map size for a reader beside the owner. LMDB begins no transaction once the file outgrows the map."""
+    """Return the map size for reading an LMDB environment while another process writes to it.
+
+    It allows for growth, since LMDB starts no transaction once the file outgrows the map.
+    """
     try:
         return (directory / "data.mdb").stat().st_size + _GROWTH_MAX_BYTES
     except OSError:  # opening it reports the cause
@@ -25,8 +28,11 @@ def reader_map_bytes(directory: Path) -> int:
 
 @contextmanager
 def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]:
-    """An environment that its owner may have open too. Without a lock file it has not, and none is created: one that
-    belongs to root would keep the owner from starting. Raises lmdb.Error."""
+    """Open an LMDB environment read-only, even while its owning process has it open. Raises lmdb.Error.
+
+    If there is no lock file, the owner isn't running, and none is created: a lock file that belongs to root would keep
+    the owner from starting.
+    """
     has_lock = (directory / "lock.mdb").exists()
     with lmdb.open(
         str(directory),
@@ -41,7 +47,7 @@ def read_only(directory: Path, databases_max: int) -> Iterator[lmdb.Environment]
 
 
 def complete(environment: lmdb.Environment, directory: Path) -> None:
-    """Extend a file that was cut off by empty pages, which LMDB recognises as damaged when it reads them.
+    """Pad a truncated LMDB file with empty pages, so that LMDB reports corruption instead of crashing the process.
 
     Every process that opens the file can call this: `posix_fallocate` changes no byte that another one has written. A
     file may also lack last pages that were never used.

@@ -1,4 +1,4 @@
-"""Mistakes in files that people type: errors, which prevent a start, and warnings, which don't.
+"""Reports mistakes in hand-written configuration files: errors, which prevent a start, and warnings, which don't.
 
 Each is a sentence that begins with the full key, like `images.listen` or `tokens[2].roles`. Lists count from 1. The
 code that reads a file adds the file's name and the key's line.
@@ -31,25 +31,32 @@ class ConfigError(Exception):
 
 
 class _Located(str):
-    """A sentence that names its file already. One file can include another."""
+    """A message that already starts with its file's name, so that an including file doesn't add its own name."""
 
 
 def at(file: Path | None, line: int | None, sentence: str) -> str:
-    """The sentence after FILE:LINE, as far as these are known."""
+    """Return the message prefixed with `FILE:LINE:`, as far as these are known and the message has no such prefix
+    yet.
+    """
     if file is None or isinstance(sentence, _Located):
         return sentence
     return _Located(f"{file}:{line}: {sentence}" if line else f"{file}: {sentence}")
 
 
 def warn(sentence: str) -> None:
-    """Report a mistake to the enclosing `collected`, `logged` or `printed`. Without one it is dropped."""
+    """Pass a configuration warning to the enclosing `collected`, `logged` or `printed` block, or drop it if there is
+    none.
+    """
     if (found := _warnings.get()) is not None:
         found.append(sentence)
 
 
 @contextmanager
 def collected(report: Callable[[str], object] = lambda sentence: None) -> Iterator[list[str]]:
-    """The warnings of the block, each once. `report` gets them when the block ends, also by an exception."""
+    """Collect the block's configuration warnings in the yielded list.
+
+    When the block ends, even by an exception, duplicates are removed and `report` is called for each warning.
+    """
     found: list[str] = []
     before = _warnings.set(found)
     try:
@@ -67,12 +74,12 @@ def log(*warnings: str) -> None:
 
 
 def logged() -> AbstractContextManager[list[str]]:
-    """Log the warnings of the block."""
+    """Return a context manager that logs the configuration warnings of its block."""
     return collected(log)
 
 
 def printed(program: str) -> AbstractContextManager[list[str]]:
-    """Print the warnings of the block to standard error."""
+    """Return a context manager that prints the configuration warnings of its block to standard error."""
     return collected(lambda sentence: print(f"{program}: warning: {sentence}", file=sys.stderr))
 
 
@@ -93,7 +100,10 @@ def in_file(file: Path, lines: Callable[[], Mapping[str, int]]) -> Iterator[None
 
 
 def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | None:
-    """The known word that is most like `word`, if one has the `likeness`, from 0 to 1, or the same letters."""
+    """Return the known word that is most similar to the misspelt `word`, or None.
+
+    A candidate must have a similarity of at least `likeness` (0 to 1), or the same letters in another order.
+    """
     by_lower = {name.lower(): name for name in known}
     swapped = [name for name in by_lower if sorted(name) == sorted(word.lower())]
     found = difflib.get_close_matches(word.lower(), swapped or by_lower, n=1, cutoff=0 if swapped else likeness)
@@ -101,6 +111,6 @@ def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | Non
 
 
 def advice(word: str, known: Iterable[str]) -> str:
-    """The end of a sentence about an unknown word."""
+    """Return a hint for an unknown word: "did you mean …?", or the list of known words if none is similar."""
     names = sorted(known)
     return f"did you mean {near}?" if (near := nearest(word, names)) else f"known are: {', '.join(names)}"

@@ -1,4 +1,4 @@
-"""Tables for people, in which every value stays in one piece: addresses and UUIDs are copied from them."""
+"""Terminal output for the command lines: help, and tables that never split a word, so that UUIDs can be copied."""
 
 from __future__ import annotations
 
@@ -18,19 +18,21 @@ _GAP = 2
 
 
 def progress_console() -> Console:
-    """Progress goes to standard error, so that results can be piped."""
+    """Return the console for progress output. It writes to standard error, so that results can be piped."""
     return Console(stderr=True)
 
 
 class HelpFormatter(argparse.HelpFormatter):
-    """Wraps text of one line, and keeps text that has line breaks."""
+    """A help formatter that wraps a description unless it already has line breaks."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return text if "\n" in text else super()._fill_text(text, width, indent)
 
 
 def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type[HelpFormatter]:
-    """A formatter that lists the commands under three headings. Those that are not named here are daily work."""
+    """Return a help formatter that lists subcommands under three headings: daily work (the default), repair,
+    debugging.
+    """
 
     class Grouped(HelpFormatter):
         def _format_action(self, action: argparse.Action) -> str:
@@ -46,17 +48,19 @@ def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type
 
 
 def printable(text: str) -> str:
-    """Text from users for a line: no line feed or escape sequence in it reaches the terminal."""
+    """Replace the unprintable characters in user input, so that no line feed or escape sequence reaches the
+    terminal.
+    """
     return "".join(character if character.isprintable() else "�" for character in text)
 
 
 def plain(text: str) -> str:
-    """Text from users for a cell of a table: it neither formats the table nor controls the terminal."""
+    """Escape user input for a table's cell, so that it contains neither Rich markup nor terminal control characters."""
     return escape(printable(text))
 
 
 class PlainTable(Table):
-    """A table of such texts."""
+    """A table for untrusted strings: its cells interpret neither Rich markup nor terminal control characters."""
 
     def add_row(self, *cells: RenderableType | None, **options: Any) -> None:
         super().add_row(*(Text(printable(cell)) if isinstance(cell, str) else cell for cell in cells), **options)
@@ -92,7 +96,9 @@ def _width(column: list[Text]) -> int:
 
 
 def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
-    """Tables that fit, each beginning with the first column. One with two columns may be wider."""
+    """Split columns into tables that fit `width`, each starting with the first column. Two columns may exceed
+    `width`.
+    """
     parts = [columns[:1]]
     for column in columns[1:]:
         if len(parts[-1]) > 1 and sum(map(_width, [*parts[-1], column])) - _GAP > width:
@@ -103,7 +109,7 @@ def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
 
 
 def _print_row(console: Console, cells: list[Text], widths: list[int], width: int, wraps: bool) -> None:
-    """`widths` are those of all cells but the last, which may continue in further lines."""
+    """Print one row of a table. `widths` are for all cells but the last, which may wrap onto further lines."""
     line = Text()
     last = cells[-1]
     for cell, taken in zip(cells, widths, strict=False):
@@ -135,7 +141,10 @@ def _wrapped(text: str, width: int) -> list[str]:
 
 
 def parsed(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
-    """`openstack` takes options before the command. argparse would call the value of one an unknown command."""
+    """Parse a command line, with a clear error if an option comes before the command.
+
+    Users of `openstack` are used to that order, and argparse would report the option's value as an unknown command.
+    """
     option = words[0].partition("=")[0] if words else ""
     if option.startswith("--") and not any(own.startswith(option) for own in ("--help", "--version")):
         top.error(f"options follow the command: {top.prog} COMMAND {option} ...")

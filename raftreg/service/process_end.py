@@ -1,4 +1,4 @@
-"""The end of a process that can't go on: its disk has failed, or it can't apply a command."""
+"""Terminates a process that can't continue safely, because its disk has failed or it can't apply a command."""
 
 import logging
 import os
@@ -13,9 +13,10 @@ _LAST_WORDS_S = 2.0
 
 
 def end_process(reason: str, status: int = EXIT_FATAL) -> NoReturn:
-    """The only safe reaction to a failed write, fsync or apply: nothing more is sent or stored.
+    """Log `reason` and exit immediately, without clean-up, so that nothing more is sent or stored.
 
-    The log may be on the disk that is full, or a pipe that nobody reads. Neither keeps the process alive.
+    That is the only safe reaction to a failed write, fsync or apply. The process exits even if the log is on a full
+    disk, or is a pipe without a reader.
     """
     try:
         threading.Timer(_LAST_WORDS_S, os._exit, (status,)).start()

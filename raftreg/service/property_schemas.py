@@ -1,4 +1,4 @@
-"""The JSON schemas of properties in metadata definitions: what Glance accepts for each keyword.
+"""Validates the JSON schemas of properties in metadata definitions against what Glance accepts for each keyword.
 
 The replicated state stores any JSON there. So this is checked where definitions come in, in files and requests.
 """
@@ -44,7 +44,7 @@ _KEYWORDS: dict[str, _Form] = {
 
 
 def schemas_in(holder: Any, above: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """The schemas of a namespace or of one of its objects, with their full keys."""
+    """Yield the full key and the JSON schema of each property in a metadata namespace, or in one of its objects."""
     if not isinstance(holder, dict):
         return
     if isinstance(properties := holder.get("properties"), dict):
@@ -55,7 +55,7 @@ def schemas_in(holder: Any, above: str = "") -> Iterator[tuple[str, dict[str, An
 
 
 def problems(key: str, schema: dict[str, Any]) -> dict[str, str]:
-    """A sentence for each keyword with a wrong value."""
+    """Return an error message for each keyword of a property's schema that has an invalid value, by keyword."""
     return {
         name: f"{key}.{name} must be {_KEYWORDS[name][0]}, not {value!r:.60}"
         for name, value in schema.items()
@@ -64,7 +64,10 @@ def problems(key: str, schema: dict[str, Any]) -> dict[str, str]:
 
 
 def mend(key: str, schema: dict[str, Any]) -> None:
-    """Warn of the mistakes in a schema. A wrong value becomes what it clearly means, or is left out."""
+    """Warn of the mistakes in a property's schema, and repair it in place.
+
+    An invalid value is converted if its meaning is clear. Otherwise it is removed, except for the value of `type`.
+    """
     for name, problem in problems(key, schema).items():
         text = str(schema[name]).strip().lower()
         # "1.000" is a thousand in many countries.

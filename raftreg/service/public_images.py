@@ -1,24 +1,27 @@
-"""What registry and gateways agree on about the distribution of public images."""
+"""The limits, types and predicates for the distribution of public images that registry and gateways share."""
 
 import re
 from collections.abc import Mapping
 from typing import Any, Literal, NotRequired, TypedDict
 
 LEVEL = 6
-"""The feature level from which the registry takes prefetched copies and holdings."""
+"""The feature level from which the registry accepts prefetched copies, and zones' reports of their base images."""
 VERDICTS_LEVEL = 7
-"""The feature level from which holdings have verdicts and the reason `withdrawn`."""
+"""The feature level from which a zone's report of its base images may have `verdicts` and the reason `withdrawn`."""
 LOCATIONS_MAX = 64
-"""A prefetched copy is registered only while its image has fewer locations. Each one costs every zone a change in the
-changefeed, and the other half of the 128 stays for `copy-image` and replication rules."""
+"""The number of locations at which an image normally gets no further prefetched copy registered.
+
+Each registration sends a change to every zone, and the other half of the 128 locations is reserved for `copy-image` and
+replication rules.
+"""
 IMAGES_MAX = 2000
-"""Of the base images, a zone reports this many: those that were created last."""
+"""The most base images that a zone reports on. It chooses those that were created last."""
 BEFORE_DATA = ("queued", "saving", "uploading", "importing")
 """The statuses of an image whose upload has not finished."""
 UPLOAD_MAX_S = 24 * 3600
-"""A build that has waited longer for its data, or for its name, counts as abandoned."""
+"""How long a new build of an image may wait for its data or its final name before it counts as abandoned."""
 DATE_SUFFIX = re.compile(r"[ _-]?\(?20[0-9]{2}-?[01][0-9]-?[0-3][0-9][0-9._-]*\)?\Z")
-"""The end of a name such as "Debian 12 (20260101)" or "debian-12-2026-01-01"."""
+"""The pattern of a date at the end of an image's name, as in "Debian 12 (20260101)" or "debian-12-2026-01-01"."""
 
 Why = Literal[
     "fetching", "unreachable", "failed", "lost", "no_space", "too_large", "not_configured", "superseded", "withdrawn"
@@ -34,7 +37,7 @@ WHY: Mapping[Why, str] = {
     "superseded": "a newer build has replaced it",
     "withdrawn": "the zone's operator has withdrawn it",
 }
-"""Why a zone lacks the data of a base image. `superseded` is no fault."""
+"""The explanation of each reason why a zone lacks the data of a base image. `superseded` is not a problem."""
 
 Verdict = Literal[
     "stands_in", "swap", "on_demand", "state_unknown", "withdrawn", "not_held", "uploading", "no_successor", "arrived"
@@ -50,13 +53,20 @@ VERDICTS: Mapping[Verdict, str] = {
     "no_successor": "does not stand in: no active build of the same owner and architecture has the name",
     "arrived": "does not stand in: the new build has arrived",
 }
-"""Whether a predecessor stands in at a zone, and why. The predecessor is the subject of each phrase."""
+"""The explanation of each verdict on whether a zone serves an image's previous build in place of the new one.
+
+The previous build is the subject of each phrase.
+"""
 
 
 class Holdings(TypedDict):
-    """Which base images a zone can boot during a partition, by their numbers. It replaces the zone's previous report.
-    `prefetches`: the zone is configured to hold them. For those of `lacking` in `replaced`, it holds a predecessor.
-    `verdicts` are those on the predecessors of the images in `lacking`."""
+    """A zone's report of the base images that it can boot during a partition, by number. It replaces the previous
+    report.
+
+    `prefetches` is whether the zone is configured to hold base images. `replaced` lists the images in `lacking` of
+    which the zone holds a previous build. `verdicts` explains, for the images in `lacking`, whether their previous
+    builds stand in.
+    """
 
     prefetches: bool
     held: list[int]
@@ -66,7 +76,9 @@ class Holdings(TypedDict):
 
 
 def is_base_image(image: Mapping[str, Any]) -> bool:
-    """Whether the zones that list the image are expected to hold its data."""
+    """Return whether the image is public, active, not hidden and has data, so that zones which list it should hold
+    them.
+    """
     is_offered = image["visibility"] == "public" and image["status"] == "active" and not image["os_hidden"]
     return is_offered and "without_data" not in image
 

@@ -23,10 +23,13 @@ from raftreg.service import server_description, server_disks
 from raftreg.service.server_description import DELETED, DESCRIBED
 
 LEVEL = 6
-"""The feature level from which `backup_of` has more than server and project, and the report applies all rules."""
+"""The feature level from which `backup_of` also records order, point and disk, and the server report checks them."""
 SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"
-"""Replaces the creation time in the order of backups. A gateway sets it once its clock has gone back; tenants can't."""
+"""The image property that replaces the creation time when a server's backups are sorted.
+
+A gateway sets it once its clock has gone back; tenants can't set it.
+"""
 DISK = server_disks.DISK
 ORDER_FORM = re.compile("[0-9]{1,18}")
 DISK_FORM = re.compile("[1-9][0-9]?/[1-9][0-9]?")
@@ -34,14 +37,14 @@ DISK_FORM = re.compile("[1-9][0-9]?/[1-9][0-9]?")
 Image = Mapping[str, Any]
 """An image as the registry and the gateways store it."""
 Places = Mapping[str, Mapping[str, Any]]
-"""The IDs of each data store of a zone; see `raftreg.state.places`."""
+"""The IDs of the storage behind each data store of a zone, by store; see `raftreg.state.places`."""
 Server = tuple[str, str | None]
-"""ID and project."""
+"""A Nova server, identified by its ID and its project."""
 Flaw = Literal["incomplete", "untrusted", "empty", "deactivated"]
 
 
 def names_server(image: Image) -> bool:
-    """Whether the image is a backup, or becomes one with its data and a replication rule."""
+    """Return whether the image is a server's backup, or will be one once it has data and a replication rule."""
     if "backup_of" in image:
         return bool(image["backup_of"]["server"])
     return "instance_uuid" in image["properties"] and image["properties"].get("image_type") in ("backup", "snapshot")
@@ -57,7 +60,11 @@ def server_of(image: Image | None) -> Server | None:
 
 
 def claimed_server(image: Image) -> Server | None:
-    """A snapshot counts if a rule covers it. That of a volume-backed server names no server, and stands for one."""
+    """Return the server of which the image's properties claim that it is a backup, or None.
+
+    An instance snapshot counts if a replication rule covers it. The snapshot of a volume-backed server may name no
+    server; its own UUID then stands for the server.
+    """
     if image["status"] not in ("active", "deactivated"):
         return None
     properties = image["properties"]
@@ -87,7 +94,9 @@ def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str
 
 
 def are_siblings(position: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    """Whether two values of `backup_of`, or claimed positions, are different disks of one recovery point."""
+    """Return whether two backups, given by their `backup_of` or `claimed_position`, are different disks of one
+    point.
+    """
     return "point" in position and position["point"] == other.get("point") and position.get("disk") != other.get("disk")
 
 
@@ -98,28 +107,31 @@ def disk_of(image: Image) -> tuple[int, int]:
 
 
 def is_of_volumes(image: Image) -> bool:
-    """Whether the image only refers to snapshots in Cinder."""
+    """Return whether the image has no data of its own, and only refers to volume snapshots in Cinder."""
     return not image["size"] and "block_device_mapping" in image["properties"]
 
 
 def series(image: Image) -> tuple[str | None, str | None]:
-    """Return project and server, also of a backup that has no data yet."""
+    """Return (project, server), which identifies the series that a backup belongs to, even before it has data."""
     server, project = server_of(image) or (image["properties"].get("instance_uuid"), image["owner"])
     return project, server
 
 
 def order(image: Image) -> tuple[int, int]:
-    """Sorts a server's backups, the oldest first."""
+    """Return the sort key that orders a server's backups from oldest to newest."""
     return int(image.get("backup_of", {}).get("order", image["created_at"])), image["number"] or 0
 
 
 def deletion_note(image: Image) -> str:
-    """Return the value of DELETED as an administrator has left it. It counts in a server's newest backup."""
+    """Return the administrator's note in a backup that its server was deleted (property DELETED), or an empty string.
+
+    Only the note in a server's newest backup counts.
+    """
     return str(image.get("backup_of", {}).get("deleted", image["properties"].get(DELETED, "")))
 
 
 def origin(image: Image) -> str | None:
-    """Return the zone that replication rules take the image to be from. After a retirement, that is not its home."""
+    """Return the image's source zone for replication rules: its original home zone, even if that is now retired."""
     zone: str | None = image.get("replication", {}).get("origin", image["home_zone"])
     return zone
 
@@ -131,7 +143,7 @@ def zone_of(image: Image) -> str | None:
 
 
 def holders(image: Image) -> list[str]:
-    """Return the zones that can read a disk from the image. An empty one has none."""
+    """Return the zones with an active copy of the image that they won't drop. An empty image has no such zones."""
     return sorted({at["zone"] for at in _dependable(image)}) if image["size"] else []
 
 
@@ -152,7 +164,9 @@ def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
 
 
 def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[str]:
-    """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it."""
+    """Return the other zones whose copies of a backup all lie in storage of the backup's zone, and may be lost with
+    it.
+    """
     home = zone_of(image)
     active = _dependable(image)
     stores = {at["store"] for at in active if at["zone"] == home}
@@ -163,10 +177,11 @@ def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[st
 
 
 class Backup(msgspec.Struct, kw_only=True):
-    """What decides whether a backup is used. `copies` are the zones with its data, `shared` those of `sharing_storage`.
+    """One disk's backup, with the attributes that decide whether it can be used for a restore.
 
-    `kept`: it is deleted, and this is a last copy, or one in its retention period. `by_admin`: the registry saw that
-    an administrator made it for another project.
+    `copies` are the zones with its data; `shared` are those among them whose copy is in storage of the backup's own
+    zone. `kept` is set for a deleted backup: `last` for a last copy, `delay` for a copy in its retention period.
+    `by_admin` means that the registry saw an administrator make it for another project.
     """
 
     id: str
@@ -190,7 +205,7 @@ class Backup(msgspec.Struct, kw_only=True):
 
     @property
     def taken_us(self) -> int:
-        """When the disk had these data. A volume may be uploaded hours after its snapshot."""
+        """The time at which the disk had these data. A volume may be uploaded hours after its snapshot."""
         snapshot_s = server_description.time_in(f"{self.server} {self.point}", self.server)
         return min(self.created_us, int(snapshot_s) * 1_000_000) if snapshot_s else self.created_us
 
@@ -200,7 +215,10 @@ class Backup(msgspec.Struct, kw_only=True):
 
     @property
     def is_trusted(self) -> bool:
-        """Any tenant can make an image that claims to be a backup of another project's server."""
+        """Whether the backup belongs to the server's project, or was made by an administrator.
+
+        Any tenant can make an image that claims to be a backup of another project's server.
+        """
         return self.by_admin or self.owner == self.project
 
 
@@ -209,7 +227,7 @@ Stored = TypeVar("Stored", bound=Image)
 
 
 def backup_in(image: Image) -> Backup:
-    """The image must have a server."""
+    """Convert a stored image to a `Backup`. The image must be the backup of a server."""
     server = server_of(image)
     accepted = image.get("backup_of", {})
     assert server is not None, f"image {image['uuid']} is no backup"
@@ -230,7 +248,9 @@ def backup_in(image: Image) -> Backup:
 
 
 def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
-    """For rotation: an image as the Images API shows it, which may be unfinished. It gets no `copies`."""
+    """Convert an image document of the Images API to a `Backup` without `copies`, for rotation. It may be
+    unfinished.
+    """
     created_us = int(datetime.datetime.fromisoformat(document["created_at"]).timestamp()) * 1_000_000
     claim = claimed_position(document, created_us)
     return Backup(
@@ -249,13 +269,16 @@ def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
 
 
 def newest_first(backups: Iterable[B]) -> list[B]:
-    """The sort is stable. A gateway of release 0.3.0 lists no `order`."""
+    """Return the backups in a stable sort, newest first: by `order`, then by creation time.
+
+    A gateway of release 0.3.0 lists no `order`.
+    """
     return sorted(backups, key=lambda backup: (backup.order, backup.created_us), reverse=True)
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint(Generic[B]):
-    """Backups that were made together, by disk. The root disk is the first."""
+    """The backups of a server's disks that were made together, ordered by disk. The root disk is the first."""
 
     backups: list[B]
 
@@ -265,12 +288,12 @@ class RecoveryPoint(Generic[B]):
 
     @property
     def taken_s(self) -> float:
-        """The time from which its age counts."""
+        """The time of the oldest disk's data, from which the recovery point's age counts."""
         return min(backup.taken_s for backup in self.backups)
 
     @property
     def flaw(self) -> Flaw | None:
-        """Why it restores no server, wherever its data are."""
+        """The reason why this recovery point can't restore its server, wherever its data are, or None."""
         count = len(self.backups)
         if [backup.disk for backup in self.backups] != [f"{disk + 1}/{count}" for disk in range(count)]:
             return "incomplete"
@@ -282,15 +305,19 @@ class RecoveryPoint(Generic[B]):
 
     @property
     def zones(self) -> list[str]:
-        """The zones with a copy of each disk that counts. One in its retention period may be removed at any time."""
+        """The zones that have a dependable copy of every disk.
+
+        Copies in shared storage don't count. Nor do copies in their retention period, which may be removed at any time.
+        """
         counted = ({*backup.copies} - {*backup.shared} if backup.kept != "delay" else set() for backup in self.backups)
         return sorted(set.intersection(*counted))
 
 
 def recovery_points(backups: Iterable[B]) -> Iterator[RecoveryPoint[B]]:
-    """Group one server's backups, which come with the newest first. So do the points, but incomplete ones come last.
+    """Group one server's backups, given newest first, into recovery points: newest first, but incomplete points last.
 
-    It reads no further than needed. Of two backups of one disk in a point, the older begins another point.
+    `backups` is consumed only as far as needed. If a point has two backups of one disk, the older one starts another
+    point.
     """
     begun: dict[tuple[str, str], list[list[B]]] = {}
     for backup in backups:
@@ -306,7 +333,7 @@ def recovery_points(backups: Iterable[B]) -> Iterator[RecoveryPoint[B]]:
 
 
 def complete_points(images: Iterable[Stored]) -> list[list[Stored]]:
-    """Return the recovery points that have all their disks among these backups, which come with the newest first."""
+    """Return the recovery points that have all their disks among `images`: one server's backups, newest first."""
     by_id = {image["uuid"]: image for image in images}
     points = recovery_points(map(backup_in, by_id.values()))
     return [[by_id[backup.id] for backup in point.backups] for point in points if point.flaw != "incomplete"]

@@ -1,7 +1,7 @@
 """The properties in which a backup describes its server, as far as both `zonegw server` and the registry read them.
 
 Nova hands an image's properties on to the snapshots of a server that was built or rebuilt from the image. So a
-description says which server it is of, and when it was made. Users can edit all of it: it is text, and never a right.
+description says which server it is of, and when it was made. Users can edit all of it, so it never grants a right.
 """
 
 from __future__ import annotations
@@ -14,14 +14,23 @@ from itertools import takewhile
 NAME = "server_name"
 DESCRIBED = "server_described"
 BUILT_FROM = "server_image"
-"""The UUID of the image from which the server was built."""
+"""The image property with the UUID of the image from which the server was built."""
 DELETED = "server_deleted"
-"""Notes in a backup that its server was deleted. The value has the form of DESCRIBED; any other undoes that."""
+"""The image property that notes in a backup that its server was deleted.
+
+Its value has the form of DESCRIBED; any other value cancels the note.
+"""
 NAME_CHARS_MAX = 255
 PIECES_MAX = 16
-"""Of the JSON object in `server_0`, `server_1` and so on. An image has at most 128 properties."""
+"""The most properties (`server_0`, `server_1`, …) over which a server's JSON description is split.
+
+An image may be limited to 128 properties.
+"""
 APART_MAX_S = 3600
-"""Between a description and the creation of its image: Nova may be slow, and two machines' clocks give the times."""
+"""The longest time from a server's description to the creation of the image that it is valid for.
+
+Nova may be slow, and the two times come from the clocks of different machines.
+"""
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", re.ASCII)
 _TOKENS = re.compile(r'"(?:[^"\\]|\\.)*"?:?|[{}]')
@@ -29,12 +38,15 @@ _TEXT_CHARS_MAX = PIECES_MAX * 255
 
 
 def described(server: str, time_s: float) -> str:
-    """Return the value of DESCRIBED for the server with this ID, at a time in seconds since 1970."""
+    """Return "SERVER TIME", the value of the property DESCRIBED, for a server's ID and a time in seconds since 1970."""
     return f"{server} {datetime.datetime.fromtimestamp(time_s, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def time_in(value: object, server: object) -> float | None:
-    """Return the time in a value of DESCRIBED or DELETED, if that names this server. No value makes it raise."""
+    """Parse a value "SERVER TIME" of the property DESCRIBED or DELETED, and return the time in seconds since 1970.
+
+    Return None if the value is malformed or names another server; no value causes an exception.
+    """
     named, _, time = value.rpartition(" ") if isinstance(value, str) else ("", "", "")
     if not named or named != server or not _TIME.fullmatch(time):
         return None
@@ -45,16 +57,18 @@ def time_in(value: object, server: object) -> float | None:
 
 
 def is_current(properties: Mapping[str, object], created_s: float) -> bool:
-    """Whether the description was made for this image, which was created at `created_s`.
+    """Return whether the server description in `properties` was made for this image, and not inherited from an older
+    one.
 
-    A later time is current too: the registry corrects the creation time if the zone's clock is ahead.
+    `created_s` is the image's creation time. A later description is current too, since the registry corrects the
+    creation time if the zone's clock is ahead.
     """
     time_s = time_in(properties.get(DESCRIBED), properties.get("instance_uuid"))
     return time_s is not None and created_s - time_s <= APART_MAX_S
 
 
 def is_copied(properties: Mapping[str, object], created_s: float) -> bool:
-    """Whether the image has the description of an earlier backup of its server, and not because of a rebuild."""
+    """Return whether the image has the description of an earlier backup of its server, other than through a rebuild."""
     is_own = time_in(properties.get(DESCRIBED), properties.get("instance_uuid")) is not None
     base = properties.get("base_image_ref")
     built_from = properties.get(BUILT_FROM)
@@ -62,13 +76,18 @@ def is_copied(properties: Mapping[str, object], created_s: float) -> bool:
 
 
 def text_of(properties: Mapping[str, str], created_s: float) -> str:
-    """Return the pieces of a current description, else ''. Those of a longer, inherited one may follow."""
+    """Join the properties that hold the server's JSON description. Return '' unless it was made for this image.
+
+    Pieces of a longer, inherited description may follow the JSON object.
+    """
     pieces = takewhile(bool, (properties.get(f"server_{number}", "") for number in range(PIECES_MAX)))
     return "".join(pieces) if is_current(properties, created_s) else ""
 
 
 def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
-    """Return which of `volumes` and `vtpm` the server had by its backup's own account."""
+    """Return the parts of the server, out of `volumes` and `vtpm`, that its backup lacks according to its
+    properties.
+    """
     # This runs in apply, and what a JSON parser refuses differs between versions of Python.
     found = {"vtpm"} if properties.get("hw_tpm_version") else set()
     depth = 0
@@ -81,7 +100,9 @@ def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
 
 
 def name_of(properties: Mapping[str, object], created_s: float) -> str | None:
-    """Return the server's name; None unless a current description has one."""
+    """Return the server's name from a backup's properties, or None if it is missing or inherited from an older
+    image.
+    """
     name = properties.get(NAME)
     return (
         name[:NAME_CHARS_MAX] if isinstance(name, str) and name.strip() and is_current(properties, created_s) else None

@@ -1,4 +1,4 @@
-"""The properties by which a backup says which disk of its server it holds. All functions are pure.
+"""The image properties that record which disk of its server a backup holds. All functions are pure.
 
 Nova and Cinder hand an image's properties on to later images. So a writer sets all of `DEFAULTS` in each backup, and
 an empty value means none.
@@ -17,20 +17,32 @@ from hashlib import sha256
 from raftreg.service import server_description
 
 DISK = "server_disk"
-"""Such as `2/3`: the second of three disks. The root disk is the first. Without it, a backup is the only disk."""
+"""The image property with a backup's disk number and the server's number of disks, such as `2/3`.
+
+The root disk is the first. A backup without this property is the only disk.
+"""
 DISKS_MAX = 99
 POINT = "server_point"
-"""When the snapshots were taken, as `server_description.described` returns it. Equal in all disks of a point."""
+"""The image property with the time of a recovery point's snapshots, in the form of `server_description.described`.
+
+It is the same in all disks of the recovery point.
+"""
 DISK_ID = "server_disk_id"
-"""Identifies a volume across nights and restores. A local root disk has none."""
+"""The image property that identifies a volume across backup runs and restores. A local root disk has none."""
 DISK_BYTES = "server_disk_bytes"
-"""See `stated_size`. It can't be changed until the image has its data."""
+"""The image property with the size that a volume's backup must have (see `stated_size`).
+
+It can't be changed until the image has its data.
+"""
 QUIESCED = "server_quiesced"
-"""In the root disk: `true` if the guest's file systems were frozen for the snapshots, else `false`."""
+"""The root disk's property that is `true` if the guest's file systems were frozen for the snapshots, else `false`."""
 SHARES = "server_shares"
-"""In the root disk: which servers of the project have its shared volumes in their backups. See `shares_value`."""
+"""The root disk's property that lists the project's servers whose backups hold this server's shared volumes.
+
+`shares_value` returns its value.
+"""
 SHARES_MAX = 16
-"""A server that names more is not safe."""
+"""The most servers that the property SHARES may name. A server that names more is not reported as safe."""
 DEFAULTS = {DISK: "1/1", POINT: "", DISK_ID: "", DISK_BYTES: "", QUIESCED: "", SHARES: ""}
 TEMPORARY = {"image_type": "temporary"}
 """The metadata for Nova's `createImage` that keep its empty image out of the report, also if the run is killed."""
@@ -46,7 +58,7 @@ def stated_size(size_bytes: int, image_name: str) -> str:
 
 
 def size_in(properties: Mapping[str, str]) -> int | None:
-    """Return the stated size in bytes, if there is one."""
+    """Return the expected size of a volume's backup from its property DISK_BYTES, or None if it has no valid one."""
     stated = _STATED.fullmatch(properties.get(DISK_BYTES, ""))
     return int(stated[1]) if stated else None
 
@@ -63,7 +75,7 @@ def without_inherited(properties: dict[str, str], image_name: str | None) -> dic
 
 
 def lineage(properties: Mapping[str, str]) -> str | None:
-    """Return what the images of one disk have in common, within a project; None if the image is not of a server."""
+    """Return a key that all backups of the same disk share within a project, or None if the image names no server."""
     server = properties.get("instance_uuid")
     return f"disk {properties[DISK_ID]}" if server and properties.get(DISK_ID) else server
 
@@ -77,16 +89,21 @@ def shares_value(held: Iterable[tuple[str, str]]) -> str:
 
 
 def shares_in(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return the disks in SHARES by server, for `holds`. Beyond SHARES_MAX, the last item has the rest of the value."""
+    """Parse the property SHARES into {server: disk IDs joined by "/"}, the form that `holds` takes.
+
+    Beyond SHARES_MAX servers, the last item has the rest of the value.
+    """
     return dict(item.partition("/")[::2] for item in properties.get(SHARES, "").split(maxsplit=SHARES_MAX))
 
 
 def holds(point: Iterable[Mapping[str, str]], disks: str) -> bool:
-    """Whether the images with these properties include all of the disks."""
+    """Return whether a recovery point, given as its images' properties, has all `disks` (disk IDs joined by "/")."""
     return {*disks.split("/")} <= {properties.get(DISK_ID, "")[:_DISK_ID_CHARS] for properties in point} - {""}
 
 
 def was_quiesced(properties: Mapping[str, str], created_s: float) -> bool | None:
-    """Return None unless a current description says it."""
+    """Return whether the guest's file systems were frozen for this backup, or None if its description doesn't record
+    it.
+    """
     is_current = server_description.is_current(properties, created_s)
     return {"true": True, "false": False}.get(properties.get(QUIESCED, "")) if is_current else None

@@ -1,7 +1,7 @@
 """Reads configuration tables into declared types, for `raftreg.toml` and `zonegw.toml`.
 
 A table is declared as a frozen dataclass. Each field has a type with its bounds, a default unless the key is required,
-and a docstring below it: the only documentation of the key. `__post_init__` checks what keys mean for each other.
+and a docstring below it: the only documentation of the key. `__post_init__` checks the constraints between keys.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ T = TypeVar("T")
 _hints: Callable[[type], Mapping[str, Any]] = cache(partial(get_type_hints, include_extras=True))
 
 NO_KEY = {"is_key": False}
-"""Metadata of a field that the program fills."""
+"""The `metadata` of a dataclass field that the program fills, and that is not a key of the configuration file."""
 _FILE_BYTES_MAX = 1 << 20  # a configuration has some kilobytes
 
 
 @dataclass(frozen=True)
 class Key:
-    """Annotation of a field whose key is not the field's name: `images.listen`."""
+    """An annotation that gives a field a TOML key other than its name, such as `images.listen`."""
 
     name: str
 
@@ -56,7 +56,7 @@ class Parsed:
 
 
 def parsed_text(parse: Callable[[str], Any]) -> Parsed:
-    """For a type that is written as a string."""
+    """Return the annotation for a setting that is written as a string and converted by `parse`."""
 
     def parse_text(value: Any, key: str, _base: Path) -> Any:
         if not isinstance(value, str):
@@ -68,21 +68,28 @@ def parsed_text(parse: Callable[[str], Any]) -> Parsed:
 
 
 def stable(directory: Path) -> Path:
-    """The absolute form of a directory in which paths begin. Links stay, since they may be turned to newer files."""
+    """Return the absolute form of a base directory for relative paths.
+
+    Symbolic links are kept, since they may be pointed to newer files later; only a path with `..` is resolved.
+    """
     absolute = directory.absolute()
     return absolute.resolve() if ".." in absolute.parts else absolute
 
 
 def base_of(file: Path) -> Path:
-    """The directory of a file, or of the file that it is a link to. Kubernetes mounts each file as a link into
-    `..data`, whose target it replaces: there the link counts."""
+    """Return the directory to which the paths in a configuration file are relative, following a link to the file.
+
+    A link into `..data` is not followed: Kubernetes mounts each file as such a link, and replaces its target.
+    """
     while file.is_symlink() and file.exists() and file.readlink().parts[0] != "..data":
         file = file.parent / file.readlink()
     return stable(file.parent)
 
 
 def stamp(file: Path) -> object:
-    """It changes with the content and the permissions of a file."""
+    """Return a value that changes whenever the file's content or permissions do, or None if the file is
+    inaccessible.
+    """
     try:
         found = file.stat()
     except OSError:
@@ -91,7 +98,7 @@ def stamp(file: Path) -> object:
 
 
 def path_of(value: Any, key: str, base: Path) -> Path:
-    """The path that a value means, relative to `base`. Raises ValueError."""
+    """Convert a setting's value to a path, starting at `base` if it is relative. Raises ValueError."""
     if not isinstance(value, str) or not value or "\x00" in value:
         raise ValueError
     typed_files.check_value(key, value)
@@ -117,12 +124,12 @@ def _existing_file(value: Any, key: str, base: Path) -> Path:
     return path
 
 
-# Of names that are not as DNS has them the resolver raises errors of its own.
+# A valid DNS name. For other names, the resolver raises errors of its own.
 _NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of HOST:PORT or [IPV6]:PORT. Raises ValueError."""
+    """Split HOST:PORT or [IPV6]:PORT into host and port. Raises ValueError."""
     host, colon, port = address.rpartition(":")
     if not host.isascii():
         raise ValueError(f'{address!r} has a host name that is not ASCII: write it as DNS has it, "xn--…"')
@@ -142,7 +149,7 @@ def _is_host(host: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can connect to `host`."""
+    """Return whether `host` is `localhost` or a loopback address, to which only this machine can connect."""
     if host == "localhost":
         return True
     try:
@@ -170,12 +177,14 @@ _DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"
 
 
 def read_toml(file: Path) -> dict[str, Any]:
-    """The decoded content of a configuration file. Raises ConfigError."""
+    """Read and decode a TOML configuration file. Raises ConfigError."""
     return typed_files.parse_toml(_text_of(file), file)
 
 
 def in_toml(file: Path) -> AbstractContextManager[None]:
-    """Add the file and the line of their key to the errors and warnings of the block."""
+    """Return a context manager that prefixes configuration errors and warnings with the file and the line of their
+    key.
+    """
     return in_file(file, lambda: typed_files.toml_lines(_text_of(file)) if file.is_file() else {})
 
 
@@ -191,10 +200,11 @@ def _text_of(file: Path) -> str:
 
 
 def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
-    """Convert a decoded TOML table to `kind`. Paths are relative to `base`; `key` is the table's own full key.
+    """Convert a decoded TOML table to the dataclass `kind`. Paths are relative to `base`; `key` is the table's full
+    key.
 
-    Raises ConfigError with all problems of the table. Keys are checked against each other when the required ones are
-    right, and then only those that are right.
+    Raises ConfigError with all problems of the table. Constraints between keys are checked once the required keys are
+    valid, and are reported only for valid keys.
     """
     if not isinstance(table, Mapping):
         raise ConfigError(f"{key} must be a table [{key}], not {table!r}")
@@ -225,25 +235,25 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
             if not problems:
                 return made
         except ConfigError as error:
-            # A wrong key had its default in these checks, so what they say of it may be false.
+            # An invalid key had its default in these checks, so their messages about it may be false.
             problems += [problem for problem in error.problems if not any(name.search(problem) for name in wrong)]
     raise ConfigError(*problems)
 
 
 def default_of(field: dataclasses.Field[Any]) -> Any:
-    """`dataclasses.MISSING` for a required key."""
+    """Return a field's default value, or `dataclasses.MISSING` if its key is required."""
     return field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
 
 
 def table_type(hint: Any) -> type | None:
-    """The declared type of a field that is a table with fixed keys."""
+    """Return the dataclass in a type hint if it declares a TOML table with fixed keys, otherwise None."""
     plain, extras = _unwrapped(hint)
     is_parsed = any(isinstance(extra, Parsed) for extra in extras)
     return plain if isinstance(plain, type) and dataclasses.is_dataclass(plain) and not is_parsed else None
 
 
 def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
-    """The fields of a declared type by their keys, relative to its table."""
+    """Return the fields of a settings dataclass by their TOML keys, relative to its table."""
     hints = _hints(kind)
     found = {}
     for field in dataclasses.fields(kind):
@@ -255,13 +265,13 @@ def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
 
 
 def require(*rules: tuple[bool, str]) -> None:
-    """Raise ConfigError with the sentences of the rules that don't hold."""
+    """Check pairs of a condition and a message, and raise ConfigError with the message of each false condition."""
     if broken := [sentence for holds, sentence in rules if not holds]:
         raise ConfigError(*broken)
 
 
 def to_table(config: Any, base: Path) -> dict[str, Any]:
-    """The decoded TOML table that `read` converts back to `config`, without keys that have their default."""
+    """Convert `config` to the TOML table from which `read` would build it, without the keys that have their default."""
     table: dict[str, Any] = {}
     for key, field in keys_of(type(config)).items():
         value = getattr(config, field.name)
@@ -282,7 +292,7 @@ def to_table(config: Any, base: Path) -> dict[str, Any]:
 
 
 def to_toml(table: Mapping[str, Any], above: str = "") -> str:
-    """The TOML text of a table: its own values, then its tables."""
+    """Serialise a table as TOML text: first its own values, then its nested tables."""
     lines = [f"{_key(name)} = {literal(value)}" for name, value in table.items() if not has_tables(value)]
     text = "".join(f"{line}\n" for line in lines)
     for name, value in table.items():
@@ -295,12 +305,14 @@ def to_toml(table: Mapping[str, Any], above: str = "") -> str:
 
 
 def has_tables(value: Any) -> bool:
-    """Whether the value is a table or a list of tables."""
+    """Return whether the value is a table or a list of tables."""
     return isinstance(value[0] if isinstance(value, list) and value else value, Mapping)
 
 
 def literal(value: Any) -> str:
-    """The TOML literal of a string, number, boolean or list: JSON's, except that TOML wants DEL escaped."""
+    """Return the TOML literal of a string, number, boolean or list. It is JSON's, except that TOML needs DEL
+    escaped.
+    """
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
@@ -313,7 +325,7 @@ def _has_values(table: Mapping[str, Any]) -> bool:
 
 
 def find(table: Mapping[str, Any], key: str) -> Any:
-    """The value of a dotted key; None where there is none, or where a table is expected on the way."""
+    """Return the value of a dotted key in nested tables, or None if the key or a table on its path is missing."""
     found: Any = table
     for part in key.split("."):
         found = found.get(part) if isinstance(found, Mapping) else None
@@ -321,7 +333,7 @@ def find(table: Mapping[str, Any], key: str) -> Any:
 
 
 def _unknown(table: Mapping[str, Any], keys: Mapping[str, Any], prefix: str, above: str = "") -> list[str]:
-    """A sentence, without `prefix`, for each value in `table` that belongs to no field."""
+    """Return an error message, without the leading `prefix`, for each value in `table` that belongs to no field."""
     found = []
     for name, value in table.items():
         key = above + name
@@ -339,7 +351,7 @@ def _unknown(table: Mapping[str, Any], keys: Mapping[str, Any], prefix: str, abo
 
 
 def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
-    """`value` as `hint` declares it. Raises ConfigError."""
+    """Validate a TOML value, and convert it to the type `hint`. Raises ConfigError."""
     plain, extras = _unwrapped(hint)
     parser = next((extra for extra in extras if isinstance(extra, Parsed)), None)
     try:
@@ -367,7 +379,10 @@ def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
 
 
 def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[Any, ...]:
-    """An item "a,b" also stands for "a" and "b": otherwise a list of what is forbidden would forbid neither."""
+    """Convert the items of a TOML list to the type `hint`. An item "a,b" also adds the items "a" and "b".
+
+    Otherwise a deny list with such an item would deny neither.
+    """
     converted = _convert_all(hint, [(key, item) for item in items], base)
     meant = [part for item in items if isinstance(item, str) for part in typed_files.items_in(key, item)]
     for part in meant:
@@ -378,7 +393,9 @@ def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[An
 
 
 def _convert_all(hint: Any, items: list[tuple[str, Any]], base: Path) -> list[Any]:
-    """The values of `items`, which have their keys. Raises ConfigError with the problems of all."""
+    """Convert the values of (key, value) pairs to the type `hint`. Raises ConfigError with the problems of all
+    values.
+    """
     converted = []
     problems: list[str] = []
     for key, value in items:
@@ -392,7 +409,7 @@ def _convert_all(hint: Any, items: list[tuple[str, Any]], base: Path) -> list[An
 
 
 def _unwrapped(hint: Any) -> tuple[Any, tuple[Any, ...]]:
-    """The type without `Annotated` and `| None`, and the annotations. TOML has no null."""
+    """Return a type hint without `Annotated` and `| None` (TOML has no null), and its annotations."""
     extras: tuple[Any, ...] = ()
     while True:
         if get_origin(hint) is Annotated:
@@ -408,7 +425,7 @@ def _not_none(hint: Any) -> list[Any]:
 
 
 def described(hint: Any) -> str:
-    """What a value of this type is, for messages."""
+    """Describe the valid values of a type for messages, such as "a whole number above 0"."""
     plain, extras = _unwrapped(hint)
     for extra in extras:
         if isinstance(extra, Meta) and extra.description:

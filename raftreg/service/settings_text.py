@@ -1,4 +1,4 @@
-"""What the declarations of `settings` say about their keys, for comments in written files and for the guide."""
+"""Extracts the documentation of settings from their dataclasses, for generated configuration files and the manual."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _HOW_TO_READ = (
 
 @dataclass(frozen=True)
 class Entry:
-    """One key. `default` is a TOML literal, or empty."""
+    """The documentation of one configuration key. `default` is a TOML literal, or empty."""
 
     name: str
     type: str
@@ -36,7 +36,7 @@ class Entry:
 
 @dataclass(frozen=True)
 class Section:
-    """One table, by its full key; that of the file itself is empty."""
+    """The documentation of one TOML table. `key` is its full key, and is empty for the top level of the file."""
 
     key: str
     meaning: str
@@ -47,7 +47,9 @@ class Section:
 
 
 def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
-    """The table that `kind` declares, followed by those in it. The sections are cached: don't change them."""
+    """Return the documentation of the table that `kind` declares, and of its nested tables. Don't modify the
+    sections.
+    """
     return list(_sections(kind, key, meaning))
 
 
@@ -72,7 +74,7 @@ def _sections(kind: type, key: str, meaning: str) -> tuple[Section, ...]:
 
 @functools.cache
 def meanings_of(kind: type) -> dict[str, str]:
-    """The docstrings below the fields, inherited ones too, each as one line."""
+    """Return the docstring of each field of a dataclass, including inherited fields, as one line by field name."""
     found: dict[str, str] = {}
     for base in filter(dataclasses.is_dataclass, kind.__bases__):
         found |= meanings_of(base)
@@ -84,8 +86,10 @@ def meanings_of(kind: type) -> dict[str, str]:
 
 
 def commented(kind: type, values: Mapping[str, Any], title: str) -> str:
-    """The text of a file with `values`, a decoded table of `kind`. Each key has its meaning above it, and those without
-    a value are commented out. So are tables without a value: they can be appended to the file."""
+    """Return the text of a configuration file with `values`, a decoded table of `kind`, and a comment above each key.
+
+    Keys without a value are commented out. So are tables without a value, so that they can be appended to the file.
+    """
     parts = [_comment(f"{title} {_HOW_TO_READ}")]
     for section in sections_of(kind):
         table = (find(values, section.key) if section.key else values) or {}
@@ -101,7 +105,7 @@ def commented(kind: type, values: Mapping[str, Any], title: str) -> str:
 
 
 def reference(sections: list[Section], part: str = "") -> str:
-    """Meaning, type and default of the keys whose full name contains `part`; empty if there is none."""
+    """Return the meaning, type and default of the keys whose full name contains `part`, or '' if there are none."""
     blocks = []
     for section in sections:
         entries = [entry for entry in section.entries if part.lower() in section.full_name(entry).lower()]

@@ -1,4 +1,6 @@
-"""Reads TOML and JSON as editors save them and as people paste them from web pages, and finds the lines of keys."""
+"""Reads hand-written TOML and JSON, tolerating other encodings and pasted characters, and finds the line of each
+key.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +25,10 @@ _STRING_OR_COMMENT = rf"""(?s:"{{3}}(?:\\.|[^\\])*?"{{3,5}}|'{{3}}.*?'{{3,5}})|{
 
 
 def decoded(content: bytes, file: Path) -> str:
-    """The text in UTF-8 or UTF-16, without a byte-order mark and with "\\n" as the line end. Other bytes are read as
-    Windows-1252, with a warning. Raises ConfigError if it is not text."""
+    """Decode a file's UTF-8 or UTF-16 content, removing a byte-order mark and normalising line ends to "\\n".
+
+    Invalid UTF-8 is read as Windows-1252, with a warning. Raises ConfigError if the content is not text.
+    """
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         text = content.decode("utf-16", "replace")
     else:
@@ -43,18 +47,18 @@ def line_at(text: str, position: int) -> int:
 
 
 def odd_character(text: str) -> str | None:
-    """The name of the first character that is invisible, or only looks like a space or a quote."""
+    """Return the code and name of the first character that is invisible or only resembles a space or quote, or None."""
     found = _ODD.search(text)
     return f"U+{ord(found[0]):04X} ({unicodedata.name(found[0], 'control character').lower()})" if found else None
 
 
 def plain(text: str) -> str:
-    """The text with ordinary spaces and quotes, and without invisible characters."""
+    """Return the string with ASCII spaces and quotes in place of typographic ones, and without invisible characters."""
     return _ODD.sub(lambda found: _QUOTES.get(found[0], " " if found[0].isspace() else ""), text)
 
 
 def with_plain_spaces(text: str, file: Path) -> str:
-    """Replace odd spaces outside of strings and comments, with a warning for the first of each kind."""
+    """Replace non-ASCII spaces and remove invisible characters outside strings and comments. Warn once of each kind."""
     seen = set()
 
     def replace(found: re.Match[str]) -> str:
@@ -68,14 +72,17 @@ def with_plain_spaces(text: str, file: Path) -> str:
 
 
 def check_value(key: str, value: str) -> None:
-    """Warn of characters in a name or path that its writer hardly sees."""
+    """Warn if a setting's value has invisible or typographic characters, or spaces at its ends."""
     if value != plain(value).strip():
         what = odd_character(value) or "a space at one end"
         warn(f"{key}: {value!r:.200} has {what}; did you mean {plain(value).strip()!r:.200}?")
 
 
 def items_in(key: str, value: str) -> list[str]:
-    """What an item of a list stands for, with a warning unless that is itself. Glance writes lists with commas."""
+    """Split a list's item at commas and semicolons, and clean up the parts. Warn if that changes the item.
+
+    Glance's own configuration separates the items of lists by commas.
+    """
     items = [item for part in re.split("[,;]", plain(value)) if (item := part.strip())]
     if items != [value]:
         odd = f" has {name} and" if (name := odd_character(value)) else ""
@@ -84,7 +91,7 @@ def items_in(key: str, value: str) -> list[str]:
 
 
 def syntax_error(file: Path, text: str, line: int | None, problem: str, hint: str = "") -> ConfigError:
-    """The error for a line that a parser refuses. It doesn't quote the line: the file may be a secret one."""
+    """Return the ConfigError for a syntax error. It doesn't quote the line, since the file may contain secrets."""
     if odd := odd_character(_line(text, line).partition("#")[0]):
         hint = f"the line has {odd}: type plain quotes and spaces"
     elif _line(text, line).startswith("```"):
@@ -109,7 +116,7 @@ _TOML_HINTS = (
 
 
 def parse_toml(text: str, file: Path) -> dict[str, Any]:
-    """Raises ConfigError."""
+    """Parse the TOML text of `file`. Raises ConfigError with the line, and with a hint for common mistakes."""
     try:
         return tomllib.loads(with_plain_spaces(text, file) + "\n")
     except (ValueError, RecursionError) as error:
@@ -119,7 +126,9 @@ def parse_toml(text: str, file: Path) -> dict[str, Any]:
 
 
 def toml_lines(text: str) -> dict[str, int]:
-    """The line of each key and table. A table in a list is known by its number and by its `name`."""
+    """Return the line number of each key and table in TOML text. A table in a list is listed by position and by
+    `name`.
+    """
     tables: list[tuple[list[str], dict[str, int]]] = [([""], {})]
     counts: Counter[str] = Counter()
     for number, line in enumerate(re.sub("[\"' \t]", "", plain(text)).split("\n"), 1):
@@ -144,7 +153,7 @@ def toml_lines(text: str) -> dict[str, int]:
 
 
 def parse_json(text: str, file: Path) -> Any:
-    """Warns of a key that stands twice in one object. Raises ConfigError."""
+    """Parse the JSON text of `file`, and warn of duplicate keys in an object. Raises ConfigError."""
     has_doubles = False
 
     def to_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -169,7 +178,7 @@ def parse_json(text: str, file: Path) -> Any:
 
 
 def json_lines(text: str) -> dict[str, int]:
-    """The line of each key, and of each object in a list, in valid JSON."""
+    """Return the line number of each key, and of each object in a list, in valid JSON text."""
     return dict(_json_keys(text))
 
 

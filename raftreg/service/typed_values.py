@@ -1,4 +1,4 @@
-"""Durations, sizes and project IDs as people type them, and as they read them."""
+"""Parses durations, sizes and project IDs as people type them, and formats values for people to read."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _WHOLE_MAX = 2**53 - 1
 
 
 def duration_s(text: str) -> int:
-    """Return the seconds, rounded up, of 90, 15m, 1d12h or "2 weeks". A month has 30 days. Raises ValueError."""
+    """Parse a duration such as 90, 15m, 1d12h or "2 weeks" into seconds, rounded up.
+
+    A month has 30 days. Raises ValueError.
+    """
     typed = plain(text).strip()
     if re.fullmatch(r"\d{1,9}", typed, re.ASCII):
         return int(typed)
@@ -39,7 +42,7 @@ def duration_s(text: str) -> int:
 
 
 def size_bytes(text: str, bare_unit: int = 1) -> int:
-    """Return the bytes, rounded up, of 2TB, "2 TiB" or 1.5t. Raises ValueError.
+    """Parse a size such as 2TB, "2 TiB" or 1.5t into bytes, rounded up. Raises ValueError.
 
     As in GNU's programs, TB is a power of 1000, and TiB and T are powers of 1024. A whole number without a unit counts
     in `bare_unit` bytes.
@@ -58,23 +61,25 @@ def size_bytes(text: str, bare_unit: int = 1) -> int:
 
 
 def keystone_form(text: str) -> str | None:
-    """The ID as Keystone writes it, if `text` differs from one in capitals, dashes and spaces at most."""
+    """Normalise an ID to Keystone's 32 lower-case hex digits, ignoring dashes and spaces. Return None if it is no
+    ID.
+    """
     bare = re.sub(r"[\s-]", "", plain(text)).lower()
     return bare if re.fullmatch("[0-9a-f]{32}", bare) else None
 
 
 def counted(number: int, noun: str) -> str:
-    """Return "1 image" or "2,000 images"."""
+    """Format a number with a noun in singular or plural, such as "1 image" or "2,000 images"."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def listed(words: Sequence[str], conjunction: str = "and") -> str:
-    """Return "a, b and c"."""
+    """Join words as in a sentence, such as "a, b and c"."""
     return f"{', '.join(words[:-1])} {conjunction} {words[-1]}" if len(words) > 1 else "".join(words)
 
 
 def duration_in_words(seconds: int) -> str:
-    """Return "1 day 12 hours", exactly."""
+    """Format a duration without rounding, such as "1 day 12 hours"."""
     parts = []
     for name, unit_s in reversed(_SECONDS.items()):
         number, seconds = divmod(seconds, unit_s)
@@ -84,7 +89,7 @@ def duration_in_words(seconds: int) -> str:
 
 
 def size_in_words(size: int) -> str:
-    """Return "2 TB (1.82 TiB)": both units, since they are easily confused."""
+    """Format a size in both decimal and binary units, such as "2 TB (1.82 TiB)", since they are easily confused."""
     if size < 1000:
         return counted(size, "byte")
     power = min((len(str(size)) - 1) // 3, len(_PREFIXES))

@@ -1,6 +1,6 @@
-"""Defaults of [limits] that follow the size of the disk. They apply when a file is read, to the keys that it lacks.
+"""Derives the defaults of some `[limits]` from the size of the disk, for the keys that a configuration file lacks.
 
-None is below its declared default, which earlier releases had on every disk.
+No derived value is below its declared default, which earlier releases used on every disk.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 
 # A disk holds the state, a second one while a snapshot arrives, and the pages that a backup pins.
 DISK_PARTS = 3
-# Of a larger file system only this much counts: a hundred million images. Some report petabytes.
+# The most of a file system that counts: enough for a hundred million images. Some file systems report petabytes.
 _DISK_MAX_BYTES = 768 << 30
 # A group maps three times the size, and the process needs addresses for other things too.
 _ADDRESS_FACTOR = 4
@@ -25,7 +25,10 @@ _ADDRESS_FACTOR = 4
 
 @dataclass(frozen=True)
 class DiskKeys:
-    """The keys of a soft limit, of the size of its map, and of times that grow with the soft limit."""
+    """The names of the `[limits]` whose defaults depend on the disk's size.
+
+    They are the database's soft limit, the size of its LMDB map, and timeouts that grow with the soft limit.
+    """
 
     soft_limit: str
     map_size: str
@@ -36,7 +39,10 @@ class DiskKeys:
         return self.soft_limit, self.map_size, *self.times
 
     def values(self, declared: object, given: Mapping[str, Any], directory: Path) -> dict[str, Any]:
-        """Values for those of the keys that the table `given` lacks. `declared` are limits with their defaults."""
+        """Compute the defaults for the disk of `directory`, for the keys that the table `given` lacks.
+
+        `declared` is the limits object with its declared defaults.
+        """
         least_soft = getattr(declared, self.soft_limit)
         least_map = getattr(declared, self.map_size)
         # A wrong value is reported by the reader of the table.
@@ -49,7 +55,10 @@ class DiskKeys:
         return {key: value for key, value in found.items() if key not in given}
 
     def completed(self, declared: object, document: Mapping[str, Any], base: Path) -> dict[str, Any]:
-        """A decoded file in `base` with these values, for the disk of its `data_dir`."""
+        """Return a decoded configuration with its missing limits filled in from the size of the disk of its `data_dir`.
+
+        `base` is the directory of the configuration file.
+        """
         given = document.get("limits", {})
         data_dir = document.get("data_dir")
         if not (isinstance(given, Mapping) and isinstance(data_dir, str)):
@@ -59,7 +68,7 @@ class DiskKeys:
 
 
 def disk_bytes(directory: Path) -> int:
-    """The size of the file system on which the directory is, or will be made; 0 if that is unknown."""
+    """Return the size of the file system on which the directory is, or will be created; 0 if that is unknown."""
     for path in (directory, *directory.parents):
         with suppress(OSError, ValueError):
             return shutil.disk_usage(path).total
@@ -67,7 +76,10 @@ def disk_bytes(directory: Path) -> int:
 
 
 def _addressable(size_bytes: int) -> int:
-    """The size, or a part for which the process has addresses: `ulimit -v` and some kernels for ARM allow few."""
+    """Return `size_bytes`, halved until the process has enough address space to map it `_ADDRESS_FACTOR` times.
+
+    `ulimit -v` and some kernels for ARM allow little address space.
+    """
     while size_bytes > 0:
         with suppress(OSError, OverflowError):
             mmap.mmap(-1, _ADDRESS_FACTOR * size_bytes, flags=mmap.MAP_PRIVATE, prot=0).close()

@@ -1,4 +1,4 @@
-"""Forecasts when writes are refused for lack of room, from the growth in the last day while this process ran."""
+"""Forecasts when writes will be refused for lack of space, from the growth that this process saw in the last day."""
 
 from __future__ import annotations
 
@@ -9,24 +9,30 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 WINDOW_S, SAMPLE_PERIOD_S = 86_400.0, 300.0
-"""The window is a whole day, so that the backups of a night and the deletes of older ones cancel out."""
+"""The period over which growth is measured. It is a whole day, so that nightly backups and deletes cancel out."""
 OBSERVED_MIN_S = 6 * 3600.0
 
 
 class Full(NamedTuple):
-    """What is full first, and in how many seconds. Both are None while nothing fills, or that is not known yet."""
+    """A forecast of which resource will be full first, and in how many seconds.
+
+    Both fields are None while nothing is filling up, or there are too few samples.
+    """
 
     first: str | None = None
     in_s: int | None = None
 
 
 def described(first: str, in_s: int) -> str:
-    """A forecast for people, to follow the word "full"."""
+    """Format a forecast as a phrase to follow the word "full", such as "in 3.0 days at the present growth (disk)"."""
     return f"in {in_s / 86_400:,.1f} days at the present growth ({first})" if in_s else f"now ({first})"
 
 
 class RoomForecast:
-    """`room` returns the bytes that are left, by the name of what can be full. `run` is a task of the process."""
+    """Samples free space, and extrapolates when it will run out.
+
+    `room` returns the free bytes of each resource, by name. The process must start `run` as a task.
+    """
 
     def __init__(self, room: Callable[[], Mapping[str, int]], clock: Callable[[], float] = time.monotonic) -> None:
         self._room = room
@@ -34,7 +40,7 @@ class RoomForecast:
         self._samples: deque[tuple[float, Mapping[str, int]]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 
     async def run(self) -> None:
-        """Never returns."""
+        """Sample the free space every `SAMPLE_PERIOD_S`. Runs until cancelled."""
         while True:
             await asyncio.sleep(SAMPLE_PERIOD_S)
             self.sample()
@@ -43,7 +49,7 @@ class RoomForecast:
         self._samples.append((self._clock(), self._room()))
 
     def full(self) -> Full:
-        """As of the last sample."""
+        """Return which resource will be full first, and when, as of the last sample."""
         if not self._samples:
             return Full()
         (began, before), (now, room) = self._samples[0], self._samples[-1]

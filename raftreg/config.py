@@ -326,25 +326,25 @@ class Limits(ListenerLimits):
 
     def __post_init__(self) -> None:
         shares = {1: "", 2: "half of ", 3: "a third of "}
+        bounds = (  # name * times <= bound
+            ("snapshot_chunk_bytes", 2, "frame_bytes_max"),
+            ("log_keep_bytes", 3, "log_serving_bytes_max"),  # the log stays at twice the kept size
+            ("body_bytes_max", 1, "entry_bytes_max"),
+            ("batch_operations_max", 1, "entry_commands_max"),
+            ("session_operations_max", 1, "entry_commands_max"),
+            ("page_rows_default", 1, "page_rows_max"),
+            ("db_soft_limit_bytes", 2, "map_size_bytes"),
+            ("propose_deadline_s", 1, "propose_deadline_max_s"),
+            ("feed_heartbeat_s", 1, "feed_heartbeat_max_s"),
+        )
+        rules = []
+        for name, times, bound in bounds:
+            value = getattr(self, name)
+            limit = getattr(self, bound)
+            message = f"limits.{name} ({value}) must be at most {shares[times]}limits.{bound} ({limit})"
+            rules.append((value * times <= limit, message))
         require(
-            *(
-                (
-                    getattr(self, name) * times <= getattr(self, bound),
-                    f"limits.{name} ({getattr(self, name)}) must be "
-                    f"at most {shares[times]}limits.{bound} ({getattr(self, bound)})",
-                )
-                for name, times, bound in (
-                    ("snapshot_chunk_bytes", 2, "frame_bytes_max"),
-                    ("log_keep_bytes", 3, "log_serving_bytes_max"),  # the log stays at twice the kept size
-                    ("body_bytes_max", 1, "entry_bytes_max"),
-                    ("batch_operations_max", 1, "entry_commands_max"),
-                    ("session_operations_max", 1, "entry_commands_max"),
-                    ("page_rows_default", 1, "page_rows_max"),
-                    ("db_soft_limit_bytes", 2, "map_size_bytes"),
-                    ("propose_deadline_s", 1, "propose_deadline_max_s"),
-                    ("feed_heartbeat_s", 1, "feed_heartbeat_max_s"),
-                )
-            ),
+            *rules,
             (
                 self.entry_bytes_max < ENTRY_BYTES_MAX,
                 f"limits.entry_bytes_max must be less than {ENTRY_BYTES_MAX}, not {self.entry_bytes_max}",
@@ -352,8 +352,7 @@ class Limits(ListenerLimits):
             (
                 APPEND_BATCH_BYTES + 2 * self.entry_bytes_max <= self.frame_bytes_max,
                 f"limits.frame_bytes_max must be at least {APPEND_BATCH_BYTES + 2 * self.entry_bytes_max}, "
-                "a batch of log "
-                f"and two entries, not {self.frame_bytes_max}",
+                f"a batch of log and two entries, not {self.frame_bytes_max}",
             ),
         )
 

@@ -27,17 +27,20 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
     """Return the problems of the TLS files: they must belong together, be valid now, and name this process."""
     try:
         certificates.server_context(tls)
-        chain = [x509.load_pem_x509_certificates(file.read_bytes()) for file in (tls.cert, tls.ca)]
+        certificate = x509.load_pem_x509_certificates(tls.cert.read_bytes())[0]
+        authorities = x509.load_pem_x509_certificates(tls.ca.read_bytes())
     except (ConfigError, ValueError) as error:
         return [f"tls: {error}"]
-    problems = [problem] if (problem := certificates.problem_with(chain[0][0], tls.cert)) else []
+    problems = []
+    if problem := certificates.problem_with(certificate, tls.cert):
+        problems.append(problem)
     try:
-        lineage.origin_of(chain[0][0], chain[1])
+        lineage.origin_of(certificate, authorities)
     except ValueError:
         problems.append(f"{tls.cert} is of another cluster than {tls.ca}: copy both files again")
     parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
-    found = [str(one.value) for part in parts for one in chain[0][0].subject.get_attributes_for_oid(part)]
-    wanted = [role, name, *([zone] if zone else [])]
+    found = [str(field.value) for part in parts for field in certificate.subject.get_attributes_for_oid(part)]
+    wanted = [role, name, zone] if zone else [role, name]
     if found != wanted:
         problems.append(f"{tls.cert} is that of {_who(found)}, but this is the configuration of {_who(wanted)}")
     return [f"tls.cert: {problem}" for problem in problems]

@@ -276,10 +276,13 @@ async def _keep_certificate(peer: Peer) -> None:
     def hosts() -> list[str]:
         raft = peer.addresses.own()
         api = peer.addresses.api().get(peer.config.name, "")
-        found = raft and split_address(raft)[0], urlsplit(api).hostname
-        return [host for host in found if host and host.isascii()]
+        raft_host = split_address(raft)[0] if raft else None
+        return [host for host in (raft_host, urlsplit(api).hostname) if host and host.isascii()]
 
-    await (peer.holder.run(ask) if peer.config.observer else peer.holder.run(hosts=hosts))
+    if peer.config.observer:
+        await peer.holder.run(ask)
+    else:
+        await peer.holder.run(hosts=hosts)
 
 
 def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:

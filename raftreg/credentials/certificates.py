@@ -348,7 +348,8 @@ def server_context(tls: PemFiles) -> ssl.SSLContext:
 def client_context(tls: PemFiles) -> ssl.SSLContext:
     """Return a TLS context for outgoing connections. It checks no host names, so the caller must check the subject."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.sslobject_class = False, handshake.Checked
+    context.check_hostname = False
+    context.sslobject_class = handshake.Checked
     return _prepared(context, tls)
 
 

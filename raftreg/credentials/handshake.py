@@ -108,7 +108,8 @@ class Checked(ssl.SSLObject):
         with suppress(AttributeError, TypeError, ValueError, IndexError):
             # Python has a public method for this from 3.13 on.
             pem = self._sslobj.get_unverified_chain()[0].public_bytes()  # type: ignore[attr-defined]
-            refused, now = x509.load_pem_x509_certificate(pem.encode()), datetime.datetime.now(datetime.UTC)
+            refused = x509.load_pem_x509_certificate(pem.encode())
+            now = datetime.datetime.now(datetime.UTC)
             name = refused.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value
             if now > refused.not_valid_after_utc:
                 return f"the certificate of {name!s:.63} ended on {refused.not_valid_after_utc.date()}"

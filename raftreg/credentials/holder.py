@@ -279,7 +279,11 @@ class Holder:
             return
         for context, current in made:
             context.current = current
-        self._stamps, self._loaded, self._authority, self._unusable = stamps, loaded, loaded.authority, None
+        authority = loaded.authority
+        self._stamps = stamps
+        self._loaded = loaded
+        self._authority = authority
+        self._unusable = None
         end = loaded.certificate.not_valid_after_utc.date()
         logger.info("the new certificate %s is in use; it ends on %s", self._files.cert, end, extra=STATE_CHANGE)
 
@@ -305,7 +309,8 @@ class Holder:
         own = self._loaded.certificate
         files = self._files
         try:
-            subject, issued_us = certificates.subject_in(own), lineage.issued_us(self._loaded.origin)
+            subject = certificates.subject_in(own)
+            issued_us = lineage.issued_us(self._loaded.origin)
             revocation = self.revocation(subject.role, subject.name, issued_us)
             refused = None if revocation is None else f"{revocation}: this machine needs a new one"
         except ValueError:

@@ -92,7 +92,9 @@ def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
     """
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    dialling.check_hostname, dialling.verify_mode, listening.verify_mode = False, ssl.CERT_NONE, ssl.CERT_REQUIRED
+    dialling.check_hostname = False
+    dialling.verify_mode = ssl.CERT_NONE
+    listening.verify_mode = ssl.CERT_REQUIRED
     with tempfile.NamedTemporaryFile(
         dir=directory or files.cert.resolve().parent, prefix=".trial-", buffering=0
     ) as file:
@@ -101,8 +103,10 @@ def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
             listening.load_verify_locations(files.ca)
             for context in (dialling, listening):
                 context.load_cert_chain(file.name, files.key, password="")
-            up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-            client, server = dialling.wrap_bio(down, up), listening.wrap_bio(up, down, server_side=True)
+            to_server = ssl.MemoryBIO()
+            to_client = ssl.MemoryBIO()
+            client = dialling.wrap_bio(to_client, to_server)
+            server = listening.wrap_bio(to_server, to_client, server_side=True)
             for end in (client, server, client):
                 with contextlib.suppress(ssl.SSLWantReadError):
                     end.do_handshake()

@@ -74,4 +74,6 @@ def _system(error: OSError) -> str:
     names = [str(name) for name in (error.filename, error.filename2) if name is not None]
     where = f"{address[1]}:{address[2]}" if address else " and ".join(names)
     advice = _ADVICE.get(error.errno or 0)
-    return f"{f'{where}: ' if where else ''}{what}{f'; {advice}' if advice and where else ''}"
+    if not where:
+        return what
+    return f"{where}: {what}; {advice}" if advice else f"{where}: {what}"

@@ -56,7 +56,9 @@ def _public_part(found: re.Match[str]) -> str:
     host = place.partition("/")[0].rpartition("]")[2]
     if (query and "@" in query[0]) or not _PORT.fullmatch(host.partition(":")[2]):
         return _HIDDEN
-    return f"{_HIDDEN if at else ''}{at}{place}{f'?{_HIDDEN}' if query else ''}"
+    hidden_user = f"{_HIDDEN}@" if at else ""
+    hidden_query = f"?{_HIDDEN}" if query else ""
+    return f"{hidden_user}{place}{hidden_query}"
 
 
 def _printable(text: str) -> str:
@@ -154,7 +156,8 @@ class BackgroundWriter(logging.Handler):
         # The size of the lines that wait or are being written.
         self._bytes = 0
         self._lost = 0
-        self._is_in_line = self._is_closed = False
+        self._is_in_line = False
+        self._is_closed = False
         threading.Thread(target=self._run, name="log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:

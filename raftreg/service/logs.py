@@ -176,7 +176,9 @@ class FloodFilter(logging.Filter):
         with self._lock:
             if self._clock() < self._until:
                 return []
-            dropped, self._dropped, self._until = self._dropped, Counter(), self._clock() + FLOOD_S
+            dropped = self._dropped
+            self._dropped = Counter()
+            self._until = self._clock() + FLOOD_S
             self._passed = {True: Counter(), False: Counter()}
             self._totals = {True: 0, False: 0}
         text = "lines of refused or failed requests were dropped, because there were too many in %g s"

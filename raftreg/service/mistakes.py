@@ -90,7 +90,8 @@ def in_file(file: Path, lines: Callable[[], Mapping[str, int]]) -> Iterator[None
 
     def located(sentence: str) -> str:
         keys = [sentence[: end.start()] for end in re.finditer(r"[ :.\[]", sentence[:_KEY_CHARS_MAX])]
-        return at(file, next((known()[key] for key in reversed(keys) if key in known()), None), sentence)
+        line = next((known()[key] for key in reversed(keys) if key in known()), None)
+        return at(file, line, sentence)
 
     try:
         with collected(lambda sentence: warn(located(sentence))):
@@ -113,4 +114,5 @@ def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | Non
 def advice(word: str, known: Iterable[str]) -> str:
     """Return a hint for an unknown word: "did you mean …?", or the list of known words if none is similar."""
     names = sorted(known)
-    return f"did you mean {near}?" if (near := nearest(word, names)) else f"known are: {', '.join(names)}"
+    near = nearest(word, names)
+    return f"did you mean {near}?" if near else f"known are: {', '.join(names)}"

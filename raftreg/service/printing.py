@@ -40,8 +40,13 @@ def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type
                 return super()._format_action(action)
             groups = ["  set-up and daily work:\n", "  repair:\n", "  debugging:\n"]
             for command in self._iter_indented_subactions(action):
-                place = 1 if command.dest in repair else 2 if command.dest in debugging else 0
-                groups[place] += super()._format_action(command)
+                line = super()._format_action(command)
+                if command.dest in repair:
+                    groups[1] += line
+                elif command.dest in debugging:
+                    groups[2] += line
+                else:
+                    groups[0] += line
             return "\n".join(groups)
 
     return Grouped

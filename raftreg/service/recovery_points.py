@@ -78,7 +78,9 @@ def claimed_server(image: Image) -> Server | None:
         return None
     # Nova shares an administrator's backup with the server's project.
     project = properties.get("owner_id")
-    return server, project if project in image["members"] else image["owner"]
+    if project not in image["members"]:
+        project = image["owner"]
+    return server, project
 
 
 def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:

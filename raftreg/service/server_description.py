@@ -47,13 +47,16 @@ def time_in(value: object, server: object) -> float | None:
 
     Return None if the value is malformed or names another server; no value causes an exception.
     """
-    named, _, time = value.rpartition(" ") if isinstance(value, str) else ("", "", "")
+    if not isinstance(value, str):
+        return None
+    named, _, time = value.rpartition(" ")
     if not named or named != server or not _TIME.fullmatch(time):
         return None
     try:
-        return time_s if (time_s := datetime.datetime.fromisoformat(time).timestamp()) > 0 else None
+        time_s = datetime.datetime.fromisoformat(time).timestamp()
     except ValueError:
         return None
+    return time_s if time_s > 0 else None
 
 
 def is_current(properties: Mapping[str, object], created_s: float) -> bool:
@@ -72,7 +75,8 @@ def is_copied(properties: Mapping[str, object], created_s: float) -> bool:
     is_own = time_in(properties.get(DESCRIBED), properties.get("instance_uuid")) is not None
     base = properties.get("base_image_ref")
     built_from = properties.get(BUILT_FROM)
-    return is_own and not is_current(properties, created_s) and not (base and built_from and base != built_from)
+    was_rebuilt = base and built_from and base != built_from
+    return is_own and not is_current(properties, created_s) and not was_rebuilt
 
 
 def text_of(properties: Mapping[str, str], created_s: float) -> str:
@@ -92,7 +96,11 @@ def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
     found = {"vtpm"} if properties.get("hw_tpm_version") else set()
     depth = 0
     for token in _TOKENS.findall(text_of(properties, created_s)[:_TEXT_CHARS_MAX]):
-        if not (depth := depth + (token == "{") - (token == "}")):
+        if token == "{":
+            depth += 1
+        elif token == "}":
+            depth -= 1
+        if depth == 0:
             break
         if depth == 1 and token in ('"volumes":', '"vtpm":'):
             found.add(token[1:-2])
@@ -104,6 +112,6 @@ def name_of(properties: Mapping[str, object], created_s: float) -> str | None:
     image.
     """
     name = properties.get(NAME)
-    return (
-        name[:NAME_CHARS_MAX] if isinstance(name, str) and name.strip() and is_current(properties, created_s) else None
-    )
+    if isinstance(name, str) and name.strip() and is_current(properties, created_s):
+        return name[:NAME_CHARS_MAX]
+    return None

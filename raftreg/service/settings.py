@@ -413,9 +413,10 @@ def _unwrapped(hint: Any) -> tuple[Any, tuple[Any, ...]]:
     extras: tuple[Any, ...] = ()
     while True:
         if get_origin(hint) is Annotated:
-            hint, extras = get_args(hint)[0], extras + hint.__metadata__
-        elif get_origin(hint) in (Union, types.UnionType) and len(some := _not_none(hint)) == 1:
-            hint = some[0]
+            extras += hint.__metadata__
+            hint = get_args(hint)[0]
+        elif get_origin(hint) in (Union, types.UnionType) and len(_not_none(hint)) == 1:
+            hint = _not_none(hint)[0]
         else:
             return hint, extras
 

@@ -85,7 +85,8 @@ def items_in(key: str, value: str) -> list[str]:
     """
     items = [item for part in re.split("[,;]", plain(value)) if (item := part.strip())]
     if items != [value]:
-        odd = f" has {name} and" if (name := odd_character(value)) else ""
+        name = odd_character(value)
+        odd = f" has {name} and" if name else ""
         warn(f"{key}: {value!r:.200}{odd} is read as {json.dumps(items, ensure_ascii=False):.200}: write that")
     return items
 
@@ -120,7 +121,8 @@ def parse_toml(text: str, file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(with_plain_spaces(text, file) + "\n")
     except (ValueError, RecursionError) as error:
-        line = int(found[1]) if (found := re.search(r"at line (\d+)", str(error))) else None
+        position = re.search(r"at line (\d+)", str(error))
+        line = int(position[1]) if position else None
         hint = next((hint for form, hint in _TOML_HINTS if re.match(form, _line(text, line))), "")
         raise syntax_error(file, text, line, f"this is not TOML: {error}", hint) from None
 
@@ -169,8 +171,10 @@ def parse_json(text: str, file: Path) -> Any:
         raise syntax_error(file, text, error.lineno, f"this is not JSON: {error}", hint) from None
     except (ValueError, RecursionError) as error:
         raise syntax_error(file, text, None, f"this is not JSON: {error}") from None
+    if not has_doubles:
+        return document
     first: dict[str, int] = {}
-    for key, line in _json_keys(text) if has_doubles else ():
+    for key, line in _json_keys(text):
         if key in first:
             warn(at(file, line, f"{key} replaces the one in line {first[key]}: remove one of them"))
         first[key] = line

@@ -8,7 +8,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-WINDOW_S, SAMPLE_PERIOD_S = 86_400.0, 300.0
+SAMPLE_PERIOD_S = 300.0
+WINDOW_S = 86_400.0
 """The period over which growth is measured. It is a whole day, so that nightly backups and deletes cancel out."""
 OBSERVED_MIN_S = 6 * 3600.0
 
@@ -52,9 +53,13 @@ class RoomForecast:
         """Return which resource will be full first, and when, as of the last sample."""
         if not self._samples:
             return Full()
-        (began, before), (now, room) = self._samples[0], self._samples[-1]
+        began, before = self._samples[0]
+        now, room = self._samples[-1]
         seconds = {name: 0 for name, left in room.items() if left <= 0}
         if not seconds and now - began >= OBSERVED_MIN_S:
             taken = {name: before.get(name, left) - left for name, left in room.items()}
             seconds = {name: round(room[name] / size * (now - began)) for name, size in taken.items() if size > 0}
-        return Full(*min(seconds.items(), key=lambda one: one[1])) if seconds else Full()
+        if not seconds:
+            return Full()
+        first = min(seconds, key=lambda name: seconds[name])
+        return Full(first, seconds[first])

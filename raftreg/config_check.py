@@ -39,14 +39,16 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
     except ValueError:
         problems.append(f"{tls.cert} is of another cluster than {tls.ca}: copy both files again")
     parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
-    found = [str(field.value) for part in parts for field in certificate.subject.get_attributes_for_oid(part)]
+    actual = [str(field.value) for part in parts for field in certificate.subject.get_attributes_for_oid(part)]
     wanted = [role, name, zone] if zone else [role, name]
-    if found != wanted:
-        problems.append(f"{tls.cert} is that of {_who(found)}, but this is the configuration of {_who(wanted)}")
+    if actual != wanted:
+        problems.append(
+            f"{tls.cert} is that of {_describe_subject(actual)}, but this is the configuration of {_describe_subject(wanted)}"
+        )
     return [f"tls.cert: {problem}" for problem in problems]
 
 
-def _who(parts: list[str]) -> str:
+def _describe_subject(parts: list[str]) -> str:
     return " in zone ".join([" ".join(parts[:2]), *parts[2:]])
 
 
@@ -93,11 +95,11 @@ def host_problems(places: Iterable[tuple[str, str | None]]) -> list[str]:
             continue
         try:
             url = urlsplit(place if "://" in place else f"//{place}")
-            found = socket.getaddrinfo(url.hostname or "", url.port, type=socket.SOCK_STREAM)
+            resolved = socket.getaddrinfo(url.hostname or "", url.port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             problems.append(f"{key}: the host of {place} is not known: {getattr(error, 'strerror', error)}")
             continue
-        if found[0][4][0] in ("0.0.0.0", "::"):
+        if resolved[0][4][0] in ("0.0.0.0", "::"):
             problems.append(f"{key}: other machines can't connect to {place}; use an address of that machine")
     return problems
 
@@ -125,13 +127,13 @@ def owner_problems(config: Any, file: Path) -> list[str]:
     problems = []
     for key, path in [("the configuration", file), *_paths(config, "")]:
         try:
-            found = path.stat()
+            status = path.stat()
         except FileNotFoundError:
             continue
         except OSError as error:
             problems.append(f"{key}: {cause_of(error)}")
             continue
-        if user not in (0, found.st_uid) and not found.st_mode & (stat.S_IRGRP | stat.S_IROTH):
+        if user not in (0, status.st_uid) and not status.st_mode & (stat.S_IRGRP | stat.S_IROTH):
             problems.append(f"{key}: the owner of {file.parent} can't read {path}; run chown {user} {path}")
     return problems
 

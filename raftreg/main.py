@@ -100,7 +100,7 @@ async def _serve(config: PeerConfig) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read
-    if config.declared and not await _has_declared_store(config, stop):
+    if config.declared and not await _ensure_declared_store(config, stop):
         return 0
     async with running(config) as (peer, _):
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
@@ -114,7 +114,7 @@ async def _serve(config: PeerConfig) -> int:
     return 0
 
 
-async def _has_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
+async def _ensure_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
     """Make sure that a voter with static membership has a store. Return False if `stop` is set first.
 
     With an empty disk, this waits until the voters have decided whether to bootstrap or to catch up. A certificate that
@@ -187,12 +187,12 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     servers = Census(peer.reads.view, functools.partial(count_servers, peer.time.now_us), always=True)
 
     def status() -> dict[str, Any]:
-        found = _status(peer, backups, ids, failed, levels)
-        found["errors"] += archive.errors() + archiver.errors()
+        document = _status(peer, backups, ids, failed, levels)
+        document["errors"] += archive.errors() + archiver.errors()
         if dns_problem := shared_resolver().problem():
-            found["errors"].append(dns_problem)
-        found["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, found["backup"])
-        return {**found, "archive": archive.status()}
+            document["errors"].append(dns_problem)
+        document["backup_age_s"] = newest.age_s(config.data_dir, identity.cluster_id, document["backup"])
+        return {**document, "archive": archive.status()}
 
     metrics.at_scrape(lambda: of_status(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
@@ -235,7 +235,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
             monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # Only a leader has work in these tasks, and an observer never becomes the leader.
     duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
-    tasks = [asyncio.create_task(each.run()) for each in duties]
+    tasks = [asyncio.create_task(duty.run()) for duty in duties]
     tasks += [asyncio.create_task(census.run()) for census in (zones, lost, servers)]
     tasks.append(asyncio.create_task(archive.run()))
     tasks.append(asyncio.create_task(peer.forecast.run()))

@@ -44,7 +44,7 @@ class MovedNames:
         old = module.__name__.removeprefix(f"{self._package}.")
         successors = self._table.get(old, "").split()
         if name == "__all__" and "__file__" not in vars(module):
-            return [one for new in successors for one in vars(self._module(new)) if not one.startswith("_")]
+            return [key for new in successors for key in vars(self._module(new)) if not key.startswith("_")]
         # `from package import name` tries the attribute before it searches for a module.
         if not name.startswith("_") and not self._is_submodule(module, name):
             for place in self._table.get(f"{old}:{name}", "").split() or successors:

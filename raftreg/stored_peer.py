@@ -140,8 +140,8 @@ def learnt_urls(settings: PeerConfig) -> dict[str, str]:
             members = decode(store.members(), store.identity)
     except (StoreError, lmdb.Error, OSError):
         return {}
-    found = members.members if members is not None else {}
-    return {name: member.api for name, member in found.items() if member.api}
+    by_name = members.members if members is not None else {}
+    return {name: member.api for name, member in by_name.items() if member.api}
 
 
 def identity_of(settings: PeerConfig) -> Identity | None:

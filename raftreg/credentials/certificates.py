@@ -87,11 +87,11 @@ def extended(authority: Authority) -> x509.Certificate:
 def _self_signed(
     subject: x509.Name, key: ec.EllipticCurvePrivateKey, begin: datetime.datetime | None = None
 ) -> x509.Certificate:
-    builder = _builder(subject, subject, key.public_key(), _in(datetime.timedelta(days=_AUTHORITY_DAYS)), begin)
-    return _of_signer(builder, key.public_key(), path_length=1).sign(key, hashes.SHA256())
+    builder = _builder(subject, subject, key.public_key(), _from_now(datetime.timedelta(days=_AUTHORITY_DAYS)), begin)
+    return _with_ca_extensions(builder, key.public_key(), path_length=1).sign(key, hashes.SHA256())
 
 
-def _of_signer(
+def _with_ca_extensions(
     builder: x509.CertificateBuilder, public: ec.EllipticCurvePublicKey, *, path_length: int
 ) -> x509.CertificateBuilder:
     return (
@@ -135,7 +135,7 @@ class Credentials:
     @property
     def pem(self) -> bytes:
         """The content of cert.pem: the certificate, followed by the issuing certificate if there is one."""
-        return b"".join(certificate_pem(one) for one in (self.certificate, self.issuing) if one is not None)
+        return b"".join(certificate_pem(part) for part in (self.certificate, self.issuing) if part is not None)
 
 
 def make(
@@ -157,7 +157,7 @@ def make(
     key = ec.generate_private_key(ec.SECP256R1())
     if not lineage.signs_certificates(authority.certificate, through_voters=True):  # nothing will renew it
         return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of("client")), key)
-    issuing = _issuing(authority, subject.name, key) if subject.role == "peer" else None
+    issuing = _issuing_certificate(authority, subject.name, key) if subject.role == "peer" else None
     return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of(subject.role)), key, issuing)
 
 
@@ -167,12 +167,12 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
     `hosts` (names or addresses) become subject alternative names, for clients that check them. Raises ValueError for an
     invalid name or role, FileExistsError when a file exists.
     """
-    made = make(authority, subject, hosts)
+    credentials = make(authority, subject, hosts)
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o700)
     files = TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
-    _write(files.key, key_pem(made.key), 0o600)
-    _write(files.cert, made.pem, 0o644)
+    _write(files.key, key_pem(credentials.key), 0o600)
+    _write(files.cert, credentials.pem, 0o644)
     _write(files.ca, certificate_pem(authority.certificate), 0o644)
     return files
 
@@ -180,11 +180,11 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
 def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
     """Return whether the file holds an unexpired certificate of this authority for `subject`, or a renewal of one."""
     try:
-        found = x509.load_pem_x509_certificate(certificate.read_bytes())
-        lineage.origin_of(found, [authority.certificate])
+        parsed = x509.load_pem_x509_certificate(certificate.read_bytes())
+        lineage.origin_of(parsed, [authority.certificate])
     except (OSError, ValueError):
         return False
-    return found.subject == _x509_name(subject) and found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
+    return parsed.subject == _x509_name(subject) and parsed.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
 
 
 def lifetime_of(role: str) -> datetime.timedelta:
@@ -201,7 +201,7 @@ def _sign(
 ) -> x509.Certificate:
     names = [*map(general_name, dict.fromkeys([subject.name, *hosts])), lineage.issued_name(time.time_ns() // 1000)]
     builder = (
-        _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), _in(lifetime))
+        _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), _from_now(lifetime))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(_purposes(subject.role)), critical=False)
@@ -211,12 +211,12 @@ def _sign(
     return _signed_by(authority, builder)
 
 
-def _issuing(authority: Authority, name: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+def _issuing_certificate(authority: Authority, name: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
     """Create the intermediate certificate with which a peer signs renewals. It has the peer's key, and no role."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"renewals by {name}"[:64])])
     root = authority.certificate
     builder = _builder(subject, root.subject, key.public_key(), root.not_valid_after_utc, root.not_valid_before_utc)
-    return _signed_by(authority, _of_signer(builder, key.public_key(), path_length=0))
+    return _signed_by(authority, _with_ca_extensions(builder, key.public_key(), path_length=0))
 
 
 def _signed_by(authority: Authority, builder: x509.CertificateBuilder) -> x509.Certificate:
@@ -224,7 +224,7 @@ def _signed_by(authority: Authority, builder: x509.CertificateBuilder) -> x509.C
     return builder.add_extension(signer, critical=False).sign(authority.key, hashes.SHA256())
 
 
-def _in(time: datetime.timedelta) -> datetime.datetime:
+def _from_now(time: datetime.timedelta) -> datetime.datetime:
     return datetime.datetime.now(datetime.UTC) + time
 
 
@@ -241,7 +241,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begin or _in(-_BACKDATE))
+        .not_valid_before(begin or _from_now(-_BACKDATE))
         .not_valid_after(end)
     )
 
@@ -342,7 +342,7 @@ def server_context(tls: PemFiles) -> ssl.SSLContext:
     """Return a TLS context for listeners, which accepts only clients with a certificate of the cluster's authority."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = handshake.Accepted
-    return _prepared(context, tls)
+    return _configure(context, tls)
 
 
 def client_context(tls: PemFiles) -> ssl.SSLContext:
@@ -350,10 +350,10 @@ def client_context(tls: PemFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.sslobject_class = handshake.Checked
-    return _prepared(context, tls)
+    return _configure(context, tls)
 
 
-def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
+def _configure(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
     """Configure a context for mutual TLS 1.3, load the certificates and the key into it, and return it.
 
     Raises ConfigError with the name of an unusable file, which OpenSSL's own errors lack.

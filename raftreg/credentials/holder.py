@@ -81,7 +81,7 @@ class Loaded:
         return self.authorities[0]
 
 
-class _Following(ssl.SSLContext):
+class _ReloadingContext(ssl.SSLContext):
     """A TLS context that creates each connection with the latest certificate files. Open connections are unaffected."""
 
     def __init__(self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> None:
@@ -90,10 +90,10 @@ class _Following(ssl.SSLContext):
         self._vet = vet
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        made = self.current.wrap_bio(*arguments, **options)
-        assert isinstance(made, Checked)
-        made.on_handshake(self._vet)
-        return made
+        connection = self.current.wrap_bio(*arguments, **options)
+        assert isinstance(connection, Checked)
+        connection.on_handshake(self._vet)
+        return connection
 
 
 class Holder:
@@ -109,11 +109,11 @@ class Holder:
         self._stamps = self._stamps_now()
         self._loaded = Loaded.read(files)
         self._authority = self._loaded.authority
-        self._contexts: dict[object, _Following] = {}
+        self._contexts: dict[object, _ReloadingContext] = {}
         self._open: weakref.WeakSet[Checked] = weakref.WeakSet()
         self._revocations: dict[tuple[str, str], Revocation] = {}
-        self._unusable: str | None = None
-        self._unrenewed: str | None = None
+        self._reload_problem: str | None = None
+        self._renewal_problem: str | None = None
 
     # -- contexts -------------------------------------------------------------------------------------------------
 
@@ -147,10 +147,12 @@ class Holder:
         make = partial(certificates.api_client_context, self._files, observers=observers)
         return self._context(("api", observers), make, self._vet)
 
-    def _context(self, kind: object, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> _Following:
+    def _context(
+        self, kind: object, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]
+    ) -> _ReloadingContext:
         if kind not in self._contexts:
             # It trusts no authority by itself, so a connection that bypasses `wrap_bio` fails.
-            self._contexts[kind] = _Following(ssl.PROTOCOL_TLS_CLIENT, make, vet)
+            self._contexts[kind] = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, make, vet)
         return self._contexts[kind]
 
     # -- revocations ----------------------------------------------------------------------------------------------
@@ -166,27 +168,27 @@ class Holder:
 
     def learn(self, revocations: Iterable[Revocation]) -> None:
         """Refuse the revoked certificates from now on, also on open connections. Ignore forged revocations."""
-        for one in revocations:
-            known = self._revocations.get((one.role, one.name))
-            if known is not None and known.issued_until >= one.issued_until:
+        for revocation in revocations:
+            known = self._revocations.get((revocation.role, revocation.name))
+            if known is not None and known.issued_until >= revocation.issued_until:
                 continue
-            if not self.is_authentic(one):
-                logger.error("the revocation of %.70r is ignored: the authority has not signed it", one.name)
+            if not self.is_authentic(revocation):
+                logger.error("the revocation of %.70r is ignored: the authority has not signed it", revocation.name)
                 continue
-            self._revocations[one.role, one.name] = one
-            logger.info("%s", one, extra=STATE_CHANGE)
+            self._revocations[revocation.role, revocation.name] = revocation
+            logger.info("%s", revocation, extra=STATE_CHANGE)
             for connection in self._open:
                 connection.refusal = connection.refusal or self._refusal(connection)
 
     def revocation(self, role: str, name: str, issued_us: int) -> Revocation | None:
         """Return the revocation that applies to a certificate which the authority issued at `issued_us`, or None."""
-        found = self._revocations.get((role, name))
-        return found if found is not None and issued_us <= found.issued_until else None
+        latest = self._revocations.get((role, name))
+        return latest if latest is not None and issued_us <= latest.issued_until else None
 
     def _refusal(self, connection: Checked) -> str | None:
         subject = connection.subject
-        found = None if subject is None else self.revocation(subject.role, subject.name, connection.issued_us)
-        return None if found is None else str(found)
+        revocation = None if subject is None else self.revocation(subject.role, subject.name, connection.issued_us)
+        return None if revocation is None else str(revocation)
 
     def _vet(self, connection: Checked, *, admits_revoked: bool = False) -> None:
         refusal = self._refusal(connection)
@@ -216,17 +218,19 @@ class Holder:
         while True:
             self.reload()
             if not self._is_due(hosts()):
-                self._unrenewed = None
+                self._renewal_problem = None
                 again_at = 0.0
                 backoff.reset()
-            elif time.monotonic() >= again_at and self._unusable is None:
+            elif time.monotonic() >= again_at and self._reload_problem is None:
                 try:
                     await self.renew(ask, hosts())
                 except (RegistryError, OSError, ValueError) as error:
                     why = error.message if isinstance(error, RegistryError) else cause_of(error)
                     end = self._loaded.certificate.not_valid_after_utc.date()
-                    self._unrenewed = f"the certificate {self._files.cert} ends on {end} and can't be renewed: {why}"
-                    logger.warning("%s", self._unrenewed)
+                    self._renewal_problem = (
+                        f"the certificate {self._files.cert} ends on {end} and can't be renewed: {why}"
+                    )
+                    logger.warning("%s", self._renewal_problem)
                 again_at = time.monotonic() + backoff.next_s()
             await asyncio.sleep(CHECK_S)
 
@@ -270,20 +274,20 @@ class Holder:
         try:
             loaded = Loaded.read(self._files)
             self._check_successor(loaded)
-            made = [(context, context.make()) for context in self._contexts.values()]
+            new_contexts = [(context, context.make()) for context in self._contexts.values()]
         except (ConfigError, ValueError) as error:
-            self._unusable = f"the changed files of {self._files.cert} are not used: {error}"
-            logger.warning("%s", self._unusable)
+            self._reload_problem = f"the changed files of {self._files.cert} are not used: {error}"
+            logger.warning("%s", self._reload_problem)
             return
         if self._stamps_now() != stamps:  # they are being written
             return
-        for context, current in made:
+        for context, current in new_contexts:
             context.current = current
         authority = loaded.authority
         self._stamps = stamps
         self._loaded = loaded
         self._authority = authority
-        self._unusable = None
+        self._reload_problem = None
         end = loaded.certificate.not_valid_after_utc.date()
         logger.info("the new certificate %s is in use; it ends on %s", self._files.cert, end, extra=STATE_CHANGE)
 
@@ -316,7 +320,7 @@ class Holder:
         except ValueError:
             refused = f"the certificate {files.cert} is of another authority than {files.ca}: copy both again"
         dates = certificates.problem_with(own, files.cert) or certificates.problem_with(self._authority, files.ca)
-        return "; ".join(filter(None, [refused, dates, self._unusable, self._unrenewed])) or None
+        return "; ".join(filter(None, [refused, dates, self._reload_problem, self._renewal_problem])) or None
 
 
 def _replace(file: Path, pem: bytes) -> None:

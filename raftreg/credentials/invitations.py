@@ -24,7 +24,7 @@ KEPT_MAX = 64
 
 
 @dataclass
-class _Kept:
+class _Invitation:
     sealed: bytes
     since: float
     claim: bytes | None = None
@@ -34,7 +34,7 @@ class Invitations:
     """An in-memory store of sealed invitations for joining machines. It keeps the latest KEPT_MAX, each for KEPT_S."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, _Kept] = {}
+        self._kept: dict[str, _Invitation] = {}
 
     def keep(self, join: str, sealed: bytes) -> None:
         """Store a sealed invitation under the ID `join`. An existing invitation, and any claim to it, stays
@@ -42,7 +42,7 @@ class Invitations:
         """
         if join not in self._kept:
             self._kept = dict([*self._kept.items()][1 - KEPT_MAX :])
-            self._kept[join] = _Kept(sealed, time.monotonic())
+            self._kept[join] = _Invitation(sealed, time.monotonic())
 
     def take(self, join: str, claim: str | None) -> bytes | None:
         """Return the invitation `join` and bind it to the secret `claim`. Return None if it is unknown or has expired.

@@ -119,9 +119,9 @@ def _extensions(
     issuer: x509.Certificate, origin: x509.Certificate, hosts: Iterable[str]
 ) -> list[x509.Extension[x509.ExtensionType]]:
     names = [*lineage.alternative_names(origin), *map(certificates.general_name, hosts), lineage.origin_name(origin)]
-    own: list[x509.ExtensionType] = [
+    replaced: list[x509.ExtensionType] = [
         x509.SubjectAlternativeName(dict.fromkeys(names)),
         x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.public_key()),  # type: ignore[arg-type]
     ]
-    kept = [extension for extension in origin.extensions if extension.oid not in {one.oid for one in own}]
-    return [*kept, *(x509.Extension(one.oid, False, one) for one in own)]
+    kept = [extension for extension in origin.extensions if extension.oid not in {value.oid for value in replaced}]
+    return [*kept, *(x509.Extension(value.oid, False, value) for value in replaced)]

@@ -48,7 +48,7 @@ def cause_of(error: BaseException) -> str:
     if isinstance(error, TimeoutError) and error.errno is None:
         return "no answer in time"
     if isinstance(error, OSError) and error.errno:
-        return _system(error)
+        return _describe_os_error(error)
     text = str(error.args[-1]) if error.args else ""
     if text.startswith(_CLOSED):
         return "the connection was closed without an answer; check that this is the port of the API"
@@ -66,14 +66,14 @@ def _refused_certificate(error: ssl.SSLCertVerificationError) -> str:
     return f"certificate refused: {error.verify_message}"
 
 
-def _system(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     """Describe an OSError: the file or address, the problem, and a remedy if one is known."""
-    what = os.strerror(error.errno or 0) if (error.errno or 0) > 0 else str(error.strerror)
+    problem = os.strerror(error.errno or 0) if (error.errno or 0) > 0 else str(error.strerror)
     # asyncio puts the address of a listener into the text.
     address = re.search(r"address \('([^']*)', (\d+)", str(error))
     names = [str(name) for name in (error.filename, error.filename2) if name is not None]
     where = f"{address[1]}:{address[2]}" if address else " and ".join(names)
     advice = _ADVICE.get(error.errno or 0)
     if not where:
-        return what
-    return f"{where}: {what}; {advice}" if advice else f"{where}: {what}"
+        return problem
+    return f"{where}: {problem}; {advice}" if advice else f"{where}: {problem}"

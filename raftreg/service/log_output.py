@@ -45,18 +45,18 @@ def without_secrets(text: str) -> str:
     return _PARAMETER.sub(_HIDDEN, text) if "=" in text else text
 
 
-def _public_part(found: re.Match[str]) -> str:
+def _public_part(match: re.Match[str]) -> str:
     """Return the matched part of a URL, after its scheme, with credentials and query hidden.
 
     If the URL is ambiguous, all of it is hidden: a password may contain any character, and a message may have truncated
     the URL in the middle of the password.
     """
-    place, *query = re.split("[?#]", found[0], maxsplit=1)
-    _, at, place = place.rpartition("@")
+    place, *query = re.split("[?#]", match[0], maxsplit=1)
+    _, at_sign, place = place.rpartition("@")
     host = place.partition("/")[0].rpartition("]")[2]
     if (query and "@" in query[0]) or not _PORT.fullmatch(host.partition(":")[2]):
         return _HIDDEN
-    hidden_user = f"{_HIDDEN}@" if at else ""
+    hidden_user = f"{_HIDDEN}@" if at_sign else ""
     hidden_query = f"?{_HIDDEN}" if query else ""
     return f"{hidden_user}{place}{hidden_query}"
 
@@ -156,7 +156,7 @@ class BackgroundWriter(logging.Handler):
         # The size of the lines that wait or are being written.
         self._bytes = 0
         self._lost = 0
-        self._is_in_line = False
+        self._has_partial_line = False
         self._is_closed = False
         threading.Thread(target=self._run, name="log", daemon=True).start()
 
@@ -215,7 +215,7 @@ class BackgroundWriter(logging.Handler):
         If an earlier failure has left a partial line, that line is terminated first.
         """
         start = written = 0
-        if data and self._is_in_line:
+        if data and self._has_partial_line:
             data = b"\n" + data
             start = 1
         while written < len(data):
@@ -226,7 +226,7 @@ class BackgroundWriter(logging.Handler):
             except OSError:
                 break
         if written:
-            self._is_in_line = not data.endswith(b"\n", 0, written)
+            self._has_partial_line = not data.endswith(b"\n", 0, written)
         rest = data[max(start, written) :]
         return rest.count(b"\n") - rest.count(b"\n ")  # a traceback belongs to its line
 

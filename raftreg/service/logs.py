@@ -77,26 +77,26 @@ class RepeatFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.name == REQUESTS.name or getattr(record, "state_change", False):
             return True
-        text = _gist(record)
-        at = self._clock()
+        text = _repetition_key(record)
+        now = self._clock()
         with self._lock:
             lines = self._lines.setdefault((record.pathname, record.lineno), {})
-            again_at, repetitions = lines.get(text, (at, 0))
-            if again_at > at:
+            again_at, repetitions = lines.get(text, (now, 0))
+            if again_at > now:
                 lines[text][1] += 1
                 return False
-            for old in [line for line, (until, _) in lines.items() if until <= at]:
+            for old in [line for line, (until, _) in lines.items() if until <= now]:
                 del lines[old]
             if len(lines) >= LINES_MAX:
                 return False
-            lines[text] = [at + REPEAT_S, 0]
+            lines[text] = [now + REPEAT_S, 0]
         if repetitions:
             record.msg = f"{record.getMessage()} (repeated {repetitions:.0f}×)"
             record.args = ()
         return True
 
 
-def _gist(record: logging.LogRecord) -> str:
+def _repetition_key(record: logging.LogRecord) -> str:
     """Return the string by which repetitions of a log record are recognised.
 
     A record with an exception is identified by its template and by the exception's type and source line, so that a

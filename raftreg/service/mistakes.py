@@ -47,8 +47,8 @@ def warn(sentence: str) -> None:
     """Pass a configuration warning to the enclosing `collected`, `logged` or `printed` block, or drop it if there is
     none.
     """
-    if (found := _warnings.get()) is not None:
-        found.append(sentence)
+    if (warnings := _warnings.get()) is not None:
+        warnings.append(sentence)
 
 
 @contextmanager
@@ -57,14 +57,14 @@ def collected(report: Callable[[str], object] = lambda sentence: None) -> Iterat
 
     When the block ends, even by an exception, duplicates are removed and `report` is called for each warning.
     """
-    found: list[str] = []
-    before = _warnings.set(found)
+    warnings: list[str] = []
+    token = _warnings.set(warnings)
     try:
-        yield found
+        yield warnings
     finally:
-        _warnings.reset(before)
-        found[:] = dict.fromkeys(found)
-        for sentence in found:
+        _warnings.reset(token)
+        warnings[:] = dict.fromkeys(warnings)
+        for sentence in warnings:
             report(sentence)
 
 
@@ -107,8 +107,8 @@ def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | Non
     """
     by_lower = {name.lower(): name for name in known}
     swapped = [name for name in by_lower if sorted(name) == sorted(word.lower())]
-    found = difflib.get_close_matches(word.lower(), swapped or by_lower, n=1, cutoff=0 if swapped else likeness)
-    return by_lower[found[0]] if found else None
+    matches = difflib.get_close_matches(word.lower(), swapped or by_lower, n=1, cutoff=0 if swapped else likeness)
+    return by_lower[matches[0]] if matches else None
 
 
 def advice(word: str, known: Iterable[str]) -> str:

@@ -9,7 +9,7 @@ from typing import NoReturn
 logger = logging.getLogger(__name__)
 
 EXIT_FATAL = 70  # EX_SOFTWARE: a supervisor restarts the process, and it resumes from its disk
-_LAST_WORDS_S = 2.0
+_LOG_FLUSH_MAX_S = 2.0
 
 
 def end_process(reason: str, status: int = EXIT_FATAL) -> NoReturn:
@@ -19,7 +19,7 @@ def end_process(reason: str, status: int = EXIT_FATAL) -> NoReturn:
     disk, or is a pipe without a reader.
     """
     try:
-        threading.Timer(_LAST_WORDS_S, os._exit, (status,)).start()
+        threading.Timer(_LOG_FLUSH_MAX_S, os._exit, (status,)).start()
         if sys.exception() is not None:  # first, so that the log ends with the reason and its advice
             logger.critical("a fatal error occurred", exc_info=sys.exception())
         logger.critical("stopping at once: %s", reason)

@@ -48,10 +48,12 @@ def schemas_in(holder: Any, above: str = "") -> Iterator[tuple[str, dict[str, An
     if not isinstance(holder, dict):
         return
     if isinstance(properties := holder.get("properties"), dict):
-        yield from ((f"{above}properties.{name}", one) for name, one in properties.items() if isinstance(one, dict))
+        yield from (
+            (f"{above}properties.{name}", schema) for name, schema in properties.items() if isinstance(schema, dict)
+        )
     if not above and isinstance(objects := holder.get("objects"), list):
-        for number, one in enumerate(objects, 1):
-            yield from schemas_in(one, f"objects[{number}].")
+        for number, item in enumerate(objects, 1):
+            yield from schemas_in(item, f"objects[{number}].")
 
 
 def problems(key: str, schema: dict[str, Any]) -> dict[str, str]:

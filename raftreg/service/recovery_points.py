@@ -141,19 +141,19 @@ def origin(image: Image) -> str | None:
 def zone_of(image: Image) -> str | None:
     """Return the zone in which the backup was made. It may be retired."""
     zone: str | None = image.get("replication", {}).get("origin") or image.get("lost_with") or image["home_zone"]
-    return zone or next((at["zone"] for at in image["locations"]), None)
+    return zone or next((location["zone"] for location in image["locations"]), None)
 
 
 def holders(image: Image) -> list[str]:
     """Return the zones with an active copy of the image that they won't drop. An empty image has no such zones."""
-    return sorted({at["zone"] for at in _dependable(image)}) if image["size"] else []
+    return sorted({location["zone"] for location in _dependable(image)}) if image["size"] else []
 
 
 def _dependable(image: Image) -> list[Mapping[str, Any]]:
     """Return the active locations, without the prefetched copies that their zones may drop."""
     keeping = (image["home_zone"], *image.get("replication", {}).get("zones", ()))
-    active = (at for at in image["locations"] if at["zone"] and at["status"] == "active")
-    return [at for at in active if "prefetched" not in at or at["zone"] in keeping]
+    active = (copy for copy in image["locations"] if copy["zone"] and copy["status"] == "active")
+    return [copy for copy in active if "prefetched" not in copy or copy["zone"] in keeping]
 
 
 def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
@@ -171,10 +171,12 @@ def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[st
     """
     home = zone_of(image)
     active = _dependable(image)
-    stores = {at["store"] for at in active if at["zone"] == home}
+    stores = {copy["store"] for copy in active if copy["zone"] == home}
     used = [place for store, place in places_of(home or "").items() if place["is_used"] or store in stores]
     ids = {identity for place in used for identity in place["ids"] if identity}
-    apart = {at["zone"] for at in active if ids.isdisjoint(places_of(at["zone"]).get(at["store"], {}).get("ids", ()))}
+    apart = {
+        copy["zone"] for copy in active if ids.isdisjoint(places_of(copy["zone"]).get(copy["store"], {}).get("ids", ()))
+    }
     return [zone for zone in holders(image) if zone != home and zone not in apart]
 
 

@@ -93,7 +93,7 @@ def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
     properties.
     """
     # This runs in apply, and what a JSON parser refuses differs between versions of Python.
-    found = {"vtpm"} if properties.get("hw_tpm_version") else set()
+    lacking = {"vtpm"} if properties.get("hw_tpm_version") else set()
     depth = 0
     for token in _TOKENS.findall(text_of(properties, created_s)[:_TEXT_CHARS_MAX]):
         if token == "{":
@@ -103,8 +103,8 @@ def lacks(properties: Mapping[str, str], created_s: float) -> set[str]:
         if depth == 0:
             break
         if depth == 1 and token in ('"volumes":', '"vtpm":'):
-            found.add(token[1:-2])
-    return found
+            lacking.add(token[1:-2])
+    return lacking
 
 
 def name_of(properties: Mapping[str, object], created_s: float) -> str | None:

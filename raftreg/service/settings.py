@@ -91,10 +91,10 @@ def stamp(file: Path) -> object:
     inaccessible.
     """
     try:
-        found = file.stat()
+        status = file.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_ctime_ns
+    return status.st_ino, status.st_size, status.st_ctime_ns
 
 
 def path_of(value: Any, key: str, base: Path) -> Path:
@@ -217,23 +217,23 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
     required = {field.name for field in keys.values() if default_of(field) is dataclasses.MISSING}
     for name, field in keys.items():
         hint = hints[field.name]
-        found = find(table, name)
-        if found is None and field.name in required and table_type(hint) is not None:
-            found = {}  # so that its keys are named
-        if found is None:
+        value = find(table, name)
+        if value is None and field.name in required and table_type(hint) is not None:
+            value = {}  # so that its keys are named
+        if value is None:
             if field.name in required:
                 problems.append(f"{prefix}{name} is missing; it must be {described(hint)}")
             continue
         try:
-            values[field.name] = _convert(hint, found, base, prefix + name)
+            values[field.name] = _convert(hint, value, base, prefix + name)
         except ConfigError as error:
             problems += error.problems
             wrong.append(re.compile(rf"\b{re.escape(name)}\b"))
     if required <= values.keys():
         try:
-            made = kind(**values)
+            config = kind(**values)
             if not problems:
-                return made
+                return config
         except ConfigError as error:
             # An invalid key had its default in these checks, so their messages about it may be false.
             problems += [problem for problem in error.problems if not any(name.search(problem) for name in wrong)]
@@ -255,13 +255,13 @@ def table_type(hint: Any) -> type | None:
 def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
     """Return the fields of a settings dataclass by their TOML keys, relative to its table."""
     hints = _hints(kind)
-    found = {}
+    fields = {}
     for field in dataclasses.fields(kind):
         if field.metadata == NO_KEY:
             continue
         named = [extra.name for extra in getattr(hints[field.name], "__metadata__", ()) if isinstance(extra, Key)]
-        found[named[0] if named else field.name] = field
-    return found
+        fields[named[0] if named else field.name] = field
+    return fields
 
 
 def require(*rules: tuple[bool, str]) -> None:
@@ -280,7 +280,9 @@ def to_table(config: Any, base: Path) -> dict[str, Any]:
         if dataclasses.is_dataclass(value):
             value = to_table(value, base)
         elif isinstance(value, dict):
-            value = {name: to_table(one, base) if dataclasses.is_dataclass(one) else one for name, one in value.items()}
+            value = {
+                name: to_table(item, base) if dataclasses.is_dataclass(item) else item for name, item in value.items()
+            }
         elif isinstance(value, Path):
             value = str(value.relative_to(base) if value.is_relative_to(base) else value)
         *above, name = key.split(".")
@@ -326,15 +328,15 @@ def _has_values(table: Mapping[str, Any]) -> bool:
 
 def find(table: Mapping[str, Any], key: str) -> Any:
     """Return the value of a dotted key in nested tables, or None if the key or a table on its path is missing."""
-    found: Any = table
+    value: Any = table
     for part in key.split("."):
-        found = found.get(part) if isinstance(found, Mapping) else None
-    return found
+        value = value.get(part) if isinstance(value, Mapping) else None
+    return value
 
 
 def _unknown(table: Mapping[str, Any], keys: Mapping[str, Any], prefix: str, above: str = "") -> list[str]:
     """Return an error message, without the leading `prefix`, for each value in `table` that belongs to no field."""
-    found = []
+    problems = []
     for name, value in table.items():
         key = above + name
         if key in keys:
@@ -342,12 +344,12 @@ def _unknown(table: Mapping[str, Any], keys: Mapping[str, Any], prefix: str, abo
         if not any(known.startswith(f"{key}.") for known in keys):
             near = difflib.get_close_matches(key, keys, n=1, cutoff=0.45)
             hint = f"did you mean {prefix}{near[0]}?" if near else f"known are: {', '.join(sorted(keys))}"
-            found.append(f"{key} is not a known key; {hint}")
+            problems.append(f"{key} is not a known key; {hint}")
         elif isinstance(value, Mapping):
-            found += _unknown(value, keys, prefix, f"{key}.")
+            problems += _unknown(value, keys, prefix, f"{key}.")
         else:
-            found.append(f"{key} must be a table [{prefix}{key}], not {value!r}")
-    return found
+            problems.append(f"{key} must be a table [{prefix}{key}], not {value!r}")
+    return problems
 
 
 def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:

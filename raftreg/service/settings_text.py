@@ -75,14 +75,14 @@ def _sections(kind: type, key: str, meaning: str) -> tuple[Section, ...]:
 @functools.cache
 def meanings_of(kind: type) -> dict[str, str]:
     """Return the docstring of each field of a dataclass, including inherited fields, as one line by field name."""
-    found: dict[str, str] = {}
+    meanings: dict[str, str] = {}
     for base in filter(dataclasses.is_dataclass, kind.__bases__):
-        found |= meanings_of(base)
+        meanings |= meanings_of(base)
     declaration = ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0]
     for field, below in itertools.pairwise(ast.iter_child_nodes(declaration)):
         if isinstance(field, ast.AnnAssign) and isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant):
-            found[ast.unparse(field.target)] = " ".join(str(below.value.value).split())
-    return found
+            meanings[ast.unparse(field.target)] = " ".join(str(below.value.value).split())
+    return meanings
 
 
 def commented(kind: type, values: Mapping[str, Any], title: str) -> str:

@@ -48,25 +48,25 @@ def line_at(text: str, position: int) -> int:
 
 def odd_character(text: str) -> str | None:
     """Return the code and name of the first character that is invisible or only resembles a space or quote, or None."""
-    found = _ODD.search(text)
-    return f"U+{ord(found[0]):04X} ({unicodedata.name(found[0], 'control character').lower()})" if found else None
+    match = _ODD.search(text)
+    return f"U+{ord(match[0]):04X} ({unicodedata.name(match[0], 'control character').lower()})" if match else None
 
 
 def plain(text: str) -> str:
     """Return the string with ASCII spaces and quotes in place of typographic ones, and without invisible characters."""
-    return _ODD.sub(lambda found: _QUOTES.get(found[0], " " if found[0].isspace() else ""), text)
+    return _ODD.sub(lambda match: _QUOTES.get(match[0], " " if match[0].isspace() else ""), text)
 
 
 def with_plain_spaces(text: str, file: Path) -> str:
     """Replace non-ASCII spaces and remove invisible characters outside strings and comments. Warn once of each kind."""
     seen = set()
 
-    def replace(found: re.Match[str]) -> str:
-        if found[1] and found[1] not in seen:
-            seen.add(found[1])
-            remedy = "is read as a space: type a plain one" if plain(found[1]) else "is ignored: remove it"
-            warn(at(file, line_at(text, found.start()), f"{odd_character(found[1])} {remedy}"))
-        return plain(found[1]) if found[1] else found[0]
+    def replace(match: re.Match[str]) -> str:
+        if match[1] and match[1] not in seen:
+            seen.add(match[1])
+            remedy = "is read as a space: type a plain one" if plain(match[1]) else "is ignored: remove it"
+            warn(at(file, line_at(text, match.start()), f"{odd_character(match[1])} {remedy}"))
+        return plain(match[1]) if match[1] else match[0]
 
     return re.sub(f"{_STRING_OR_COMMENT}|([{_SPACES}{_INVISIBLE}])", replace, text) if _ODD.search(text) else text
 
@@ -160,9 +160,9 @@ def parse_json(text: str, file: Path) -> Any:
 
     def to_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         nonlocal has_doubles
-        made = dict(pairs)
-        has_doubles |= len(made) < len(pairs)
-        return made
+        decoded_object = dict(pairs)
+        has_doubles |= len(decoded_object) < len(pairs)
+        return decoded_object
 
     try:
         document = json.loads(with_plain_spaces(text, file), object_pairs_hook=to_object)

@@ -48,10 +48,10 @@ def size_bytes(text: str, bare_unit: int = 1) -> int:
     in `bare_unit` bytes.
     """
     pattern = rf"{_NUMBER} *(?:([{_PREFIXES}])(I?B?)|(B|BYTES?))?"
-    found = re.fullmatch(pattern, plain(text).strip().upper(), re.ASCII)
-    if found is None or ("." in found[1] and not found[2]):
+    match = re.fullmatch(pattern, plain(text).strip().upper(), re.ASCII)
+    if match is None or ("." in match[1] and not match[2]):
         raise ValueError(f"{text!r} is not a size; write it like 500GB, 1.5TiB or 2000000, without commas")
-    number, prefix, suffix, in_bytes = found.groups()
+    number, prefix, suffix, in_bytes = match.groups()
     unit = 1 if in_bytes else bare_unit
     if prefix:
         unit = (1000 if suffix == "B" else 1024) ** (_PREFIXES.index(prefix) + 1)

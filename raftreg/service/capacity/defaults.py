@@ -50,9 +50,9 @@ class DiskKeys:
         disk = _addressable(min(disk_bytes(directory), _DISK_MAX_BYTES))
         share = min(disk // DISK_PARTS, sizes.get(self.map_size, disk) // 2)
         soft = sizes.get(self.soft_limit, max(least_soft, share))
-        found = {self.soft_limit: soft, self.map_size: max(least_map, disk, _addressable(2 * soft))}
-        found |= {key: float(round(getattr(declared, key) * max(1, soft / least_soft))) for key in self.times}
-        return {key: value for key, value in found.items() if key not in given}
+        derived = {self.soft_limit: soft, self.map_size: max(least_map, disk, _addressable(2 * soft))}
+        derived |= {key: float(round(getattr(declared, key) * max(1, soft / least_soft))) for key in self.times}
+        return {key: value for key, value in derived.items() if key not in given}
 
     def completed(self, declared: object, document: Mapping[str, Any], base: Path) -> dict[str, Any]:
         """Return a decoded configuration with its missing limits filled in from the size of the disk of its `data_dir`.

@@ -36,7 +36,7 @@ class RoomForecast:
     """
 
     def __init__(self, room: Callable[[], Mapping[str, int]], clock: Callable[[], float] = time.monotonic) -> None:
-        self._room = room
+        self._free_bytes = room
         self._clock = clock
         self._samples: deque[tuple[float, Mapping[str, int]]] = deque(maxlen=int(WINDOW_S / SAMPLE_PERIOD_S) + 1)
 
@@ -47,18 +47,18 @@ class RoomForecast:
             self.sample()
 
     def sample(self) -> None:
-        self._samples.append((self._clock(), self._room()))
+        self._samples.append((self._clock(), self._free_bytes()))
 
     def full(self) -> Full:
         """Return which resource will be full first, and when, as of the last sample."""
         if not self._samples:
             return Full()
         began, before = self._samples[0]
-        now, room = self._samples[-1]
-        seconds = {name: 0 for name, left in room.items() if left <= 0}
+        now, free = self._samples[-1]
+        seconds = {name: 0 for name, left in free.items() if left <= 0}
         if not seconds and now - began >= OBSERVED_MIN_S:
-            taken = {name: before.get(name, left) - left for name, left in room.items()}
-            seconds = {name: round(room[name] / size * (now - began)) for name, size in taken.items() if size > 0}
+            taken = {name: before.get(name, left) - left for name, left in free.items()}
+            seconds = {name: round(free[name] / size * (now - began)) for name, size in taken.items() if size > 0}
         if not seconds:
             return Full()
         first = min(seconds, key=lambda name: seconds[name])

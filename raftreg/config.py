@@ -467,7 +467,7 @@ class PeerConfig:
             ),
             (
                 self.observer or self.name in self.raft_peers,
-                f"name {self.name!r} is not among raft.peers ({known}); the peer lists itself too",
+                f"name {self.name!r} is not among raft.peers ({known}); a voter must list itself too",
             ),
             (
                 not (self.observer and self.raft_listen),

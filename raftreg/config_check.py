@@ -37,13 +37,14 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
     try:
         lineage.origin_of(certificate, authorities)
     except ValueError:
-        problems.append(f"{tls.cert} is of another cluster than {tls.ca}: copy both files again")
+        problems.append(f"{tls.cert} belongs to another cluster than {tls.ca}: copy both files again")
     parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
     actual = [str(field.value) for part in parts for field in certificate.subject.get_attributes_for_oid(part)]
     wanted = [role, name, zone] if zone else [role, name]
     if actual != wanted:
         problems.append(
-            f"{tls.cert} is that of {_describe_subject(actual)}, but this is the configuration of {_describe_subject(wanted)}"
+            f"{tls.cert} was issued for {_describe_subject(actual)}, "
+            f"but this is the configuration of {_describe_subject(wanted)}"
         )
     return [f"tls.cert: {problem}" for problem in problems]
 
@@ -66,7 +67,7 @@ def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bo
         if address[1] != 0 and seen.setdefault(address, key) != key:
             problems.append(f"{key} is the same as {seen[address]}: give each a port of its own")
         elif error is not None and error.errno == errno.EADDRNOTAVAIL:
-            problems.append(f"{key}: {address[0]} is no address of this machine; use one that it has, or 0.0.0.0")
+            problems.append(f"{key}: {address[0]} is not an address of this machine; use one that it has, or 0.0.0.0")
         elif error is not None and not (running and error.errno == errno.EADDRINUSE):
             problems.append(f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}")
     return problems

@@ -270,8 +270,8 @@ class NotLeader(Unavailable):
     code = "not_leader"
 
     def __init__(self, leader: str | None = None, message: str | None = None, **details: Any) -> None:
-        hint = f"ask {leader}" if leader else "no leader is known"
-        super().__init__(message or f"this peer does not lead; {hint}", leader=leader, **details)
+        hint = f"send the request to {leader}" if leader else "no leader is known"
+        super().__init__(message or f"this peer is not the leader; {hint}", leader=leader, **details)
 
     @property
     def leader(self) -> str | None:

@@ -314,14 +314,18 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
         ("feature_level", "Feature level in force.", queries.level(view)),
         ("revision", "Registry-wide revision of this peer's state.", queries.revision(view)),
         ("images", "Images that are not deleted.", queries.counts(view)["images"]),
-        ("commands_failed_total", "Commands refused because of a defect.", failed.count),
+        ("commands_failed_total", "Commands refused because applying them hit a bug.", failed.count),
         ("oldest_reader_seconds", "Age of the oldest read transaction of any process.", peer.readers.oldest_s),
         (
             "db_soft_limit_bytes",
             "Used bytes beyond which writes are refused.",
             limits.db_soft_limit_bytes,
         ),
-        ("full_in_seconds", "Forecast of when disk or database are full; NaN: none.", peer.forecast.full().in_s),
+        (
+            "full_in_seconds",
+            "Forecast time until the disk or the database is full; NaN without a forecast.",
+            peer.forecast.full().in_s,
+        ),
         ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
         ("disk_reserve_bytes", "Free bytes below which writes are refused.", limits.disk_reserve_bytes),
     )

@@ -45,7 +45,7 @@ class UpgradedStore(Store):
             return
         first_release.adopt(self.view(), self._logged_rules(head.applied))
         if is_marked and self._is_sound():
-            logger.warning("%s was marked as damaged by mistake: all of its rows are sound", self.path)
+            logger.warning("%s was marked as corrupt by mistake: all of its rows are intact", self.path)
             self.clear_damage()
         if self.damage() is None and head.applied:
             self.commit()

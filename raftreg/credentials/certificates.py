@@ -116,7 +116,7 @@ def load_authority(directory: Path) -> Authority:
         certificate = x509.load_pem_x509_certificate(files[0].read_bytes())
         key = serialization.load_pem_private_key(files[1].read_bytes(), password=None)
     except OSError as error:
-        raise ConfigError(f"the authority can't be read: {cause_of(error)}") from None
+        raise ConfigError(f"the certificate authority can't be read: {cause_of(error)}") from None
     except (ValueError, TypeError):
         raise ConfigError(f"{files[0]} and {files[1]} are not PEM files of `raftreg init`: copy them again") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
@@ -323,7 +323,7 @@ def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
     if now > end:
         return f"the certificate {file} has expired on {end.date()}: {clock}"
     if now > end - _EXPIRY_WARNING:
-        return f"the certificate {file} expires on {end.date()}: replace it before"
+        return f"the certificate {file} expires on {end.date()}: replace it before then"
     return None
 
 

@@ -112,9 +112,9 @@ class Checked(ssl.SSLObject):
             now = datetime.datetime.now(datetime.UTC)
             name = refused.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value
             if now > refused.not_valid_after_utc:
-                return f"the certificate of {name!s:.63} ended on {refused.not_valid_after_utc.date()}"
+                return f"the certificate of {name!s:.63} expired on {refused.not_valid_after_utc.date()}"
             if now < refused.not_valid_before_utc:
-                return f"the certificate of {name!s:.63} begins on {refused.not_valid_before_utc.date()}"
+                return f"the certificate of {name!s:.63} is valid from {refused.not_valid_before_utc.date()}"
         return None
 
     def read(self, len: int = 1024, buffer: Any = None) -> Any:

@@ -228,7 +228,7 @@ class Holder:
                     why = error.message if isinstance(error, RegistryError) else cause_of(error)
                     end = self._loaded.certificate.not_valid_after_utc.date()
                     self._renewal_problem = (
-                        f"the certificate {self._files.cert} ends on {end} and can't be renewed: {why}"
+                        f"the certificate {self._files.cert} expires on {end} and can't be renewed: {why}"
                     )
                     logger.warning("%s", self._renewal_problem)
                 again_at = time.monotonic() + backoff.next_s()
@@ -249,7 +249,7 @@ class Holder:
             pem = await ask()
             renewal.check(pem, loaded.certificate, loaded.authorities)
         else:
-            raise ValueError("it has no issuing certificate. Replace this peer, which gives it a new certificate")
+            raise ValueError("this peer has no issuing certificate. Replace the peer, which gives it a new certificate")
         if self._stamps_now() != self._stamps:  # an operator's new files take precedence
             return
         try:
@@ -258,7 +258,7 @@ class Holder:
                 renewal.try_out(pem, self._files, target.parent)
             _replace(target, pem)
         except OSError as error:
-            raise ValueError(f"its directory must be writable ({cause_of(error)})") from None
+            raise ValueError(f"the certificate's directory must be writable ({cause_of(error)})") from None
         self.reload()
 
     # -- files ----------------------------------------------------------------------------------------------------
@@ -289,13 +289,13 @@ class Holder:
         self._authority = authority
         self._reload_problem = None
         end = loaded.certificate.not_valid_after_utc.date()
-        logger.info("the new certificate %s is in use; it ends on %s", self._files.cert, end, extra=STATE_CHANGE)
+        logger.info("the new certificate %s is in use; it expires on %s", self._files.cert, end, extra=STATE_CHANGE)
 
     def _check_successor(self, loaded: Loaded) -> None:
         before = certificates.subject_in(self._loaded.certificate)
         now = certificates.subject_in(loaded.origin)
         if now != before:
-            raise ValueError(f"it names {now}, not {before}; restart this process if that is intended")
+            raise ValueError(f"the new certificate names {now}, not {before}; restart this process if that is intended")
 
     def _stamps_now(self) -> list[object]:
         return [stamp(file) for file in (self._files.ca, self._files.cert, self._files.key)]

@@ -62,7 +62,7 @@ def origin_of(certificate: x509.Certificate, authorities: Sequence[x509.Certific
             return origin
     except Exception:  # the parser has many kinds of errors, and a thief may have made these bytes
         pass
-    raise ValueError("it is neither issued by this cluster's authority nor a renewal of such a certificate")
+    raise ValueError("the certificate is neither issued by this cluster's authority nor a renewal of one that is")
 
 
 def signer_of(certificate: x509.Certificate, candidates: Iterable[x509.Certificate]) -> x509.Certificate | None:

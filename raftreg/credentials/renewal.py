@@ -62,7 +62,7 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         renewed, issuer = x509.load_pem_x509_certificates(pem)
         _ = renewed.extensions, renewed.signature_hash_algorithm, issuer.extensions  # they are parsed at first use
     except Exception:  # the parser has many kinds of errors
-        raise ValueError("the answer is not a certificate with that of its issuer") from None
+        raise ValueError("the registry's response is not a certificate followed by its issuer's") from None
     origin = lineage.origin_of(own, authorities)
     authority = lineage.signer_of(issuer, authorities)
     if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
@@ -79,9 +79,12 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         and renewed.not_valid_after_utc <= issuer.not_valid_after_utc
         and list(renewed.extensions) == _extensions(issuer, origin, ())
     ):
-        raise ValueError("the answer is not a valid renewal of this certificate")
+        raise ValueError("the registry's response is not a valid renewal of this certificate")
     if renewed.not_valid_after_utc <= own.not_valid_after_utc:
-        raise ValueError("the renewed certificate ends no later: compare the clocks of this machine and the registry")
+        raise ValueError(
+            "the renewed certificate expires no later than the current one: "
+            "compare the clocks of this machine and the registry"
+        )
 
 
 def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
@@ -112,7 +115,7 @@ def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
                     end.do_handshake()
             server.do_handshake()
         except ssl.SSLError as error:
-            raise ValueError(f"the answer is not usable for TLS: {cause_of(error)}") from None
+            raise ValueError(f"the renewed certificate is not usable for TLS: {cause_of(error)}") from None
 
 
 def _extensions(

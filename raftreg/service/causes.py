@@ -46,12 +46,12 @@ def cause_of(error: BaseException) -> str:
     if reason := re.search(r"\[SSL(?:: (\w+))?\]", str(error)):
         return next((text for name, text in _ALERTS.items() if name in (reason[1] or "")), str(error))
     if isinstance(error, TimeoutError) and error.errno is None:
-        return "no answer in time"
+        return "no response in time"
     if isinstance(error, OSError) and error.errno:
         return _describe_os_error(error)
     text = str(error.args[-1]) if error.args else ""
     if text.startswith(_CLOSED):
-        return "the connection was closed without an answer; check that this is the port of the API"
+        return "the connection was closed without a response; check that this is the port of the API"
     return str(error) or type(error).__name__
 
 

@@ -164,7 +164,9 @@ class BackgroundWriter(logging.Handler):
         try:
             line = self._line(record)
         except Exception as error:  # the standard handler would write to the destination itself
-            line = self._line(notice("the line of %s:%d can't be formatted: %r", record.pathname, record.lineno, error))
+            line = self._line(
+                notice("the log message from %s:%d can't be formatted: %r", record.pathname, record.lineno, error)
+            )
         with self._changed:
             if self._bytes + len(line) > self._bytes_max:
                 self._lost += 1

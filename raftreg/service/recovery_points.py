@@ -234,7 +234,7 @@ def backup_in(image: Image) -> Backup:
     """Convert a stored image to a `Backup`. The image must be the backup of a server."""
     server = server_of(image)
     accepted = image.get("backup_of", {})
-    assert server is not None, f"image {image['uuid']} is no backup"
+    assert server is not None, f"image {image['uuid']} is not a backup"
     return Backup(
         id=image["uuid"],
         server=server[0],

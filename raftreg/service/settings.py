@@ -132,7 +132,7 @@ def split_address(address: str) -> tuple[str, int]:
     """Split HOST:PORT or [IPV6]:PORT into host and port. Raises ValueError."""
     host, colon, port = address.rpartition(":")
     if not host.isascii():
-        raise ValueError(f'{address!r} has a host name that is not ASCII: write it as DNS has it, "xn--…"')
+        raise ValueError(f'{address!r} has a host name that is not ASCII: write it in Punycode, "xn--…"')
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     if colon and _is_host(host) and port.isascii() and port.isdecimal() and int(port) <= 65_535:
@@ -195,7 +195,7 @@ def _text_of(file: Path) -> str:
     except OSError as error:
         raise ConfigError(f"the configuration can't be read: {cause_of(error)}") from None
     if len(content) > _FILE_BYTES_MAX:
-        raise ConfigError(at(file, None, f"this is no configuration: it has more than {_FILE_BYTES_MAX} bytes"))
+        raise ConfigError(at(file, None, f"this is not a configuration file: it has more than {_FILE_BYTES_MAX} bytes"))
     return typed_files.decoded(content, file)
 
 

@@ -175,9 +175,9 @@ def test_the_check_of_a_gateway_lists_all_problems_at_once(token: str, file: Pat
         edit(file, '"127.0.0.1:0"', '"192.0.2.1:1"')
         problems = said(zonegw, "config", "check", status=2).splitlines()
     expected = [
-        ("tls.cert", "of another cluster"), ("tls.cert", "that of gateway g in zone z, but"),
+        ("tls.cert", "to another cluster"), ("tls.cert", "issued for gateway g in zone z, but"),
         ("auth.tokens_file", "json:1: this is not JSON"), ("interzone.advertise", "other machines can't connect"),
-        ("images.listen", "in use"), ("interzone.listen", "no address of this machine"),
+        ("images.listen", "in use"), ("interzone.listen", "not an address of this machine"),
         ("data_dir", "not a directory"),
     ]  # fmt: skip
     for problem, (key, words) in zip(problems, expected, strict=True):

@@ -91,7 +91,7 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     files, client = aged(authority, tmp_path, VOTER, -1), issue(authority, tmp_path, Subject("app", "client"))
     voter, key = Holder(files), files.key.read_bytes()
     listening = voter.server_context()
-    with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a ended on [\d-]+"):
+    with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a expired on [\d-]+"):
         await greet(listening, certificates.client_context(client))
     async with running(voter):
         await until(lambda: voter.problem() is None, "the renewal")
@@ -272,7 +272,9 @@ async def test_a_renewal_that_fails_is_shown_and_repeated(
     async with running(gateway, ask):
         await until(lambda: "can't be renewed: the zone is cut off" in str(gateway.problem()), "the first reason")
         away.clear()
-        await until(lambda: "its directory must be writable" in str(gateway.problem()), "the second reason")
+        await until(
+            lambda: "the certificate's directory must be writable" in str(gateway.problem()), "the second reason"
+        )
         assert await greet(certificates.server_context(voter), gateway.client_context()) == (GATEWAY, VOTER)
         obstacle.rmdir()
         await until(lambda: gateway.problem() is None, "the renewal")
@@ -280,8 +282,9 @@ async def test_a_renewal_that_fails_is_shown_and_repeated(
 
 async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(tmp_path: Path) -> None:
     new = certificates.create_authority("c1")
-    name, public, end = new.certificate.subject, new.key.public_key(), certificates._in(datetime.timedelta(days=700))
-    builder = certificates._of_signer(certificates._builder(name, name, public, end), public, path_length=0)
+    name, public = new.certificate.subject, new.key.public_key()
+    end = certificates._from_now(datetime.timedelta(days=700))
+    builder = certificates._with_ca_extensions(certificates._builder(name, name, public, end), public, path_length=0)
     old = Authority(builder.sign(new.key, hashes.SHA256()), new.key)
     voter, files = issue(old, tmp_path, VOTER), issue(old, tmp_path, GATEWAY)
     assert Holder(voter).renewal_of(Loaded.read(files).origin) is None

@@ -29,11 +29,11 @@ def test_a_file_is_named_with_what_is_wrong(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("error", "words"),
     [
-        (TimeoutError(), "no answer in time"),
+        (TimeoutError(), "no response in time"),
         (ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ('127.0.0.1', 9)"), "Connection refused"),
         (socket.gaierror(-2, "Name or service not known"), "Name or service not known"),
-        (aiohttp.ServerDisconnectedError(), "closed without an answer"),
-        (aiohttp.ClientOSError(None, "Can not write request body for https://a/b"), "closed without an answer"),
+        (aiohttp.ServerDisconnectedError(), "closed without a response"),
+        (aiohttp.ClientOSError(None, "Can not write request body for https://a/b"), "closed without a response"),
         (RuntimeError(), "RuntimeError"),
     ],
 )

@@ -123,9 +123,9 @@ async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -
         return response
 
     await attacker.answer(handler)
-    with pytest.raises(DataUnavailable, match="no answer in time"):
+    with pytest.raises(DataUnavailable, match="no response in time"):
         await fra.gateway.machine.blobs.link.client.withdraw("ams", mint_key())
-    with pytest.raises(DataUnavailable, match="no answer in time"):
+    with pytest.raises(DataUnavailable, match="no response in time"):
         async for _ in fra.gateway.machine.blobs.link.client.read("ams", mint_key(), 0):
             pass
 

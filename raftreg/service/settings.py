@@ -14,7 +14,7 @@ import math
 import os
 import re
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from functools import cache, partial
@@ -26,6 +26,7 @@ from msgspec import Meta
 
 from raftreg.service import typed_files
 from raftreg.service.causes import cause_of
+from raftreg.service.misplaced_keys import with_right_table
 from raftreg.service.mistakes import ConfigError as ConfigError
 from raftreg.service.mistakes import at, in_file, warn
 
@@ -50,9 +51,12 @@ class Parsed:
 
     `parse` takes the value, the full key and the directory of the file. It raises ValueError when the value is not what
     the type's description says, and ConfigError with complete sentences for anything else.
+
+    If the value is a table or a list of tables, `keys` are the fixed keys in it, for the error about a misplaced key.
     """
 
     parse: Callable[[Any, str, Path], Any]
+    keys: tuple[str, ...] = ()
 
 
 def parsed_text(parse: Callable[[str], Any]) -> Parsed:
@@ -237,7 +241,29 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
         except ConfigError as error:
             # An invalid key had its default in these checks, so their messages about it may be false.
             problems += [problem for problem in error.problems if not any(name.search(problem) for name in wrong)]
+    if not key:  # only the type of the whole file knows all tables
+        declared = list(all_keys(kind))
+        problems = [with_right_table(problem, declared) for problem in problems]
     raise ConfigError(*problems)
+
+
+def all_keys(kind: type) -> Iterator[str]:
+    """Yield the dotted key of each setting and table that a settings dataclass declares, at any depth.
+
+    `NAME` stands for a table whose name the user chooses, and `[]` for an item of a list, as in `stores[].name`.
+    """
+    for key, field in keys_of(kind).items():
+        yield key
+        hint = _hints(kind)[field.name]
+        plain, extras = _unwrapped(hint)
+        parser = next((extra for extra in extras if isinstance(extra, Parsed)), None)
+        if parser is not None:
+            prefix = f"{key}[]" if described(hint) == "a list of tables" else key
+            yield from (f"{prefix}.{inner}" for inner in parser.keys)
+        elif table := table_type(hint):
+            yield from (f"{key}.{inner}" for inner in all_keys(table))
+        elif get_origin(plain) is dict and (table := table_type(get_args(plain)[1])):
+            yield from (f"{key}.NAME.{inner}" for inner in all_keys(table))
 
 
 def default_of(field: dataclasses.Field[Any]) -> Any:

@@ -41,7 +41,7 @@ from zonegw import aliases
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.access.policy import Policy
 from zonegw.access.project_map import ProjectMap
-from zonegw.access.property_protection import PropertyProtections
+from zonegw.access.property_protection import OPERATIONS, PropertyProtections
 from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
 from zonegw.config.deletion import DeletionRules
@@ -216,12 +216,17 @@ class Config:
     """Certificate of this gateway, for the registry and other zones."""
     auth: Auth = field(default_factory=Auth)
     """Settings for authenticating clients."""
-    policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
+    policy: Annotated[
+        Policy, Parsed(_policy, ("file", "dirs", "enforce_new_defaults")), Meta(description="a table [policy]")
+    ] = field(default_factory=Policy)
     """Policy rules by action. They override Glance's default rules and those in policy files. `file` is an existing
     `policy.yaml`, and `dirs` lists directories with further policy files; default: `policy.d` beside `file`. With
     `enforce_new_defaults = false`, as in Glance, the default rules ask for neither the role `reader` nor `member`."""
     protections: Annotated[
-        PropertyProtections, Parsed(_protections), Key("property_protections"), Meta(description="a list of tables")
+        PropertyProtections,
+        Parsed(_protections, ("pattern", *OPERATIONS)),
+        Key("property_protections"),
+        Meta(description="a list of tables"),
     ] = field(default_factory=PropertyProtections)
     """Which roles may create, read, update and delete custom properties. Each table has a `pattern` for their names,
     and the lists `create`, `read`, `update` and `delete`."""

@@ -36,6 +36,7 @@ from raftreg.service.settings import (
     File,
     Parsed,
     Text,
+    all_keys,
     base_of,
     parsed_text,
     read,
@@ -257,4 +258,5 @@ def _store(table: Mapping[str, Any], key: str, base: Path) -> StoreConfig:
     return read(TYPES[kind], {name: value for name, value in table.items() if name != "type"}, base, key)
 
 
-Stores = Annotated[tuple[StoreConfig, ...], Parsed(_stores), Meta(description="a list of tables")]
+_KEYS = ("type", *(key for kind in TYPES.values() for key in all_keys(kind)))
+Stores = Annotated[tuple[StoreConfig, ...], Parsed(_stores, _KEYS), Meta(description="a list of tables")]

@@ -59,7 +59,7 @@ def test_every_key_has_its_documentation_below_it(root: type) -> None:
     ("text", "problems"),
     [
         ("", ["name is missing; it must be a string"]),
-        ("name = 1\nport = 2", ["port is not a known key; did you mean ports?", "name must be a string, not 1"]),
+        ("name = 1\nprots = 2", ["prots is not a known key; did you mean ports?", "name must be a string, not 1"]),
         ("name = 'a'\napi = 7", ["api must be a table [api], not 7"]),
         ("name = 'a'\nports = [1, 'x']", ["ports must be a whole number, not 'x'"]),
         ("name = 'a'\nports = [0.5, 'x']", ["ports must be a whole number, not 0.5",

@@ -22,7 +22,7 @@ MEMBERS = b"\x10"
 
 
 class Journal:
-    """The Raft log for pysyncobj, indexed like a list (`[-1]`, `[i]`, `[a:b]`), with current term, vote and commit index.
+    """The Raft log for pysyncobj, indexed like a list (`[-1]`, `[i]`, `[a:b]`), with term, vote and commit index.
 
     `dirty` is true after a change that must be durable before any message of this tick is sent. `replaced` is the
     lowest index at which the last message replaced an entry by another one.

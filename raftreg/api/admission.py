@@ -1,4 +1,4 @@
-"""Admission to the registry's API: it limits requests, checks their callers, and turns errors into answers.
+"""Admission to the registry's API: it limits requests, checks their callers, and turns errors into responses.
 
 Followers forward writes to the leader. Without a leader, writes wait for the next one.
 """
@@ -32,7 +32,7 @@ _CHANGE_NOTHING = [
 
 
 class RegistryAdmission(Admission):
-    """The step around every handler of one peer."""
+    """The middleware around every API handler: it limits and authorizes requests, forwards writes, and maps errors."""
 
     def __init__(self, context: Context, forwarder: Forwarder, answers: Answers) -> None:
         super().__init__("registry", answers, context.metrics.requests, reads=_CHANGE_NOTHING)
@@ -46,7 +46,8 @@ class RegistryAdmission(Admission):
         protocol = request.protocol
         if not context.config.api_tls:  # only this machine's operators reach it
             connections.identified(protocol, "local")
-        if is_read := request.method in _NO_FORWARD:  # writes wait for a commit, which they should share
+        # Only reads are scheduled per client. Writes wait for a commit, which they should share.
+        if is_read := request.method in _NO_FORWARD:
             await connections.turn(protocol)
         context.served += 1
         if not self._running.take_if_free(owner := connections.owner(protocol)):
@@ -81,10 +82,10 @@ class RegistryAdmission(Admission):
         return response
 
     async def _at_the_leader(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Handle a write here, or forward it to the leader.
+        """Handle a write at this peer, or forward it to the leader.
 
-        A write that finds no leader was surely not applied: it is tried again with the next leader, until the
-        wait that began at its arrival is over.
+        A write that finds no leader was surely not applied. It is retried with the next leader, until a deadline that
+        counts from its arrival.
         """
         leadership = self._context.leadership
         forwarder = self._forwarder
@@ -115,7 +116,7 @@ def _own_error(context: Context, request: web.Request, error: Exception) -> erro
 
 
 def _translated(context: Context, request: web.Request, http: web.HTTPException) -> errors.RegistryError:
-    """Return the registry's error for one of aiohttp."""
+    """Translate an HTTP exception of aiohttp into the corresponding registry error."""
     if http.status == 413:
         return errors.TooLarge(f"the body is larger than {context.limits.body_bytes_max} bytes; send several requests")
     if http.status == 404:

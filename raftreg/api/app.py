@@ -1,6 +1,6 @@
 """The registry's HTTP API: one application per peer.
 
-Handlers are in the other modules of this package, one class for each noun; `openapi.json` describes them. Every
+Handlers are in the other modules of this package, one class per resource; `openapi.json` describes them. Every
 request passes `admission` first.
 """
 
@@ -62,7 +62,7 @@ def build_app(
     voters: VoterChanges,
     answers: Answers,
 ) -> web.Application:
-    """Return the application of one peer.
+    """Build the aiohttp application that serves one peer's API.
 
     The caller runs `context.leases.run()` as a task and calls `context.feed.notify` when something was applied. The
     application closes the feed when it shuts down.
@@ -121,7 +121,7 @@ def build_app(
 async def serve(
     app: web.Application, config: PeerConfig, tls: ssl.SSLContext | None, connections: Connections
 ) -> web.AppRunner:
-    """Listen on `api_listen`. `runner.addresses` has the port; `await runner.cleanup()` stops it.
+    """Serve the API on `api_listen`, and return the runner. Its `addresses` have the port; its `cleanup` stops it.
 
     `tls` is a server context of the peer's `Holder`, or None if the configuration turns TLS off.
     """
@@ -145,7 +145,7 @@ async def serve(
 
 
 def _metrics_of(context: Context) -> Iterator[Metric]:
-    """The gauges that the API knows; `raftreg.main` adds the others."""
+    """Return the gauges of running requests and feed consumers. `raftreg.main` adds the peer's other gauges."""
     return named(
         ("http_requests_running", "Requests in progress.", context.running),
         ("feed_consumers", "Connected feed consumers.", context.feed.consumers),

@@ -1,4 +1,4 @@
-"""The archive over HTTP: its files for other peers, and what the routes of images answer for an archived one."""
+"""Serves the archive of deleted images: its files to other peers, and its records to the image routes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ _OF_DELETED = ("uuid", "version", "revision", "deleted_at")
 
 
 class Archive:
-    """Handler of /registry/v1/archive/{file}, which concerns this peer only."""
+    """Serves this peer's archive files at /registry/v1/archive/{file}, and looks up archived images for other
+    routes.
+    """
 
     def __init__(self, context: Context, keeper: ArchiveKeeper) -> None:
         self._context = context
@@ -29,7 +31,10 @@ class Archive:
         return [web.get(f"{wire.PREFIX}/archive/{{file}}", self.read, allow_head=False)]
 
     async def read(self, request: web.Request) -> web.Response:
-        """{"data": a piece from `offset` on, or the record of image `number`}. Without both, the file is verified."""
+        """Respond with {"data"} from an archive file: the record of image `number`, or a piece from `offset` on.
+
+        With neither query parameter, the file is only verified, and the data are empty.
+        """
         name = request.match_info["file"]
         offset = number_parameter(request.query, "offset")
         number = number_parameter(request.query, "number")
@@ -45,13 +50,17 @@ class Archive:
             elif await self._keeper.holds(file):
                 data = b""
         if data is None:
-            # No warning: peers ask each other for a new file, and the status names one that stays missing.
+            # Log no warning: peers request a new file from each other, and the status reports a file that stays
+            # missing.
             note(request, outcome="read")
             raise errors.NotFound(f"this peer can't read that from archive file {name[:60]!r}", code="archive_missing")
         return self._context.answer(request, {"data": data})
 
     async def deleted(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:
-        """Return the error for an archived image. What only its file knows is null without that."""
+        """Return the ImageDeleted error for an archived image.
+
+        Details that only the archive file has are None if that file is unavailable.
+        """
         known: Document = remains._asdict()
         with suppress(errors.Unavailable):
             if record := await self._keeper.record(remains.number):
@@ -62,7 +71,10 @@ class Archive:
         return errors.ImageDeleted(message, deleted=True, number=remains.number, holders=[], **details)
 
     async def history(self, remains: Remains, ref: ImageRef, after: int) -> Document:
-        """Return the only page of a history. Raises Unavailable, and ImageDeleted if `ref` names two images."""
+        """Return the history of an archived image after revision `after`, as a single page.
+
+        Raises Unavailable, and ImageDeleted if the number and UUID in `ref` belong to different images.
+        """
         if ref.get("uuid") != remains.uuid:
             raise await self.deleted(remains, ref)
         record = await self._keeper.record(remains.number)

@@ -12,13 +12,16 @@ WAIT_MAX_S = 30.0
 
 
 class BatchOrder:
-    """Knows only of requests that are under way."""
+    """Delays a session's batch until the preceding batch is proposed. It tracks only requests in progress."""
 
     def __init__(self) -> None:
         self._proposed: WeakValueDictionary[tuple[str, int], asyncio.Event] = WeakValueDictionary()
 
     def proposed(self, session: str, last: int) -> asyncio.Event:
-        """To be set when the batch that ends with operation `last` is proposed. Keep it until that has its results."""
+        """Return the event that signals that the batch ending with operation `last` was proposed.
+
+        The event is held weakly, so the proposing request must keep a reference until it has its results.
+        """
         return self._proposed.setdefault((session, last), asyncio.Event())
 
     async def wait_for(self, session: str, last: int, deadline_s: float) -> None:

@@ -1,6 +1,6 @@
 """Request bodies: a declared type for each, checked by msgspec, with errors that name the field.
 
-The types check names and kinds of fields. What a command may hold, `raftreg.state.commands` checks.
+Only the names and types of fields are checked here. `raftreg.state.commands` validates the values of a command.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ import msgspec
 from raftreg import errors
 
 Binary = Any
-"""Bytes in msgpack, a hexadecimal string in JSON: read it with `wire.as_bytes`."""
+"""The type of a binary field: bytes in msgpack, a hexadecimal string in JSON. Read it with `wire.as_bytes`."""
 
 
 class Body(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """The base of all bodies. A field that is null counts as missing."""
+    """The base class of all request bodies. A field that is null counts as missing."""
 
     def given(self) -> dict[str, Any]:
-        """The fields that have a value."""
+        """Return the fields that are not None, by name."""
         return {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
 
 
@@ -43,7 +43,7 @@ _KINDS = {
 
 
 def checked(value: object, kind: type[_Body]) -> _Body:
-    """Return a decoded body as its type. Raises BadRequest."""
+    """Validate a decoded request body, and convert it to the type `kind`. Raises BadRequest."""
     if not isinstance(value, dict):
         raise errors.BadRequest(f"the body must be a map (JSON object), not {type(value).__name__}")
     try:
@@ -53,7 +53,7 @@ def checked(value: object, kind: type[_Body]) -> _Body:
 
 
 def _explained(message: str, kind: type[Body]) -> str:
-    """msgspec's message in the words of the API: the full name of the field, and what is wrong with it."""
+    """Rewrite a validation message of msgspec for API users, with the field's full name and its problem."""
     place = ""
     if found := _PLACE.fullmatch(message):
         message, key, place = found.groups()

@@ -1,4 +1,4 @@
-"""Many images at once, for gateways that fill their catalogues."""
+"""The routes that return images in bulk, for gateways that fill their catalogues."""
 
 from __future__ import annotations
 
@@ -25,16 +25,19 @@ from raftreg.state.tables import View
 # About half a megabyte when compressed: some seconds on a slow link.
 BATCH_IMAGES_MAX = 2000
 _BATCH_BYTES = 4 << 20
-# Other requests wait for so many, about a millisecond.
+# Images read in one loop iteration. Other requests wait meanwhile, for about a millisecond.
 _STEP_IMAGES = 50
-# A gateway stores them one by one, while it serves clients.
+# Images per page of a selection. A gateway stores them one by one, while it serves clients.
 PAGE_IMAGES_MAX = 500
 
 Name = Annotated[str, Meta(min_length=1, max_length=MEMBER_CHARS_MAX)]
 
 
 class Part(Body):
-    """The images with a value in an index. `after` is from an earlier answer."""
+    """One index lookup of a selection request: the images whose `scope` has `value`.
+
+    `after` is the position at which an earlier response ended.
+    """
 
     scope: Literal["owner", "member", "visibility", "home_zone", "held_by"]
     value: Name
@@ -55,8 +58,11 @@ class Bulk(Handlers):
         ]
 
     async def selection(self, request: web.Request) -> web.Response:
-        """{"images", "done", "after", "start"}: all images of the first `done` parts, and those of the next one up to
-        `after`. Indexes have hashes of values, so some images may belong to no part."""
+        """Respond with a page of the images that match the requested index lookups (`parts`).
+
+        The body is {"images", "done", "after", "start"}. It covers the first `done` parts completely, and the next part
+        up to `after`. Indexes store hashes of values, so some images may match no part.
+        """
         context = self._context
         parts = (await context.body(request, SelectionBody)).parts
         view = await context.view(request)
@@ -76,8 +82,11 @@ class Bulk(Handlers):
         return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
     async def copy(self, request: web.Request) -> web.Response:
-        """{"images", "unchanged", "next", "start"}: as a chunk of the bootstrap, but `images` is a list in msgpack,
-        compressed with zstd. Of images without a change after the revision `since`, only the numbers are sent."""
+        """Respond with a compressed batch of the registry's images: {"images", "unchanged", "next", "start"}.
+
+        It is paged like the bootstrap route, but `images` is a msgpack list compressed with zstd. Images that have not
+        changed after the revision `since` appear only as numbers in `unchanged`.
+        """
         context = self._context
         refuse_unknown(request.query, ("after", "since"))
         after: int | None = number_parameter(request.query, "after") or 0
@@ -102,12 +111,15 @@ class Bulk(Handlers):
 
 
 def _rows_max(request: web.Request, most: int) -> int:
-    """Return the page size that suits the caller's link. It is a header, which earlier releases ignore."""
+    """Return the page size that the caller requests for its link, capped at `most`.
+
+    The size is sent as a header, because earlier releases ignore unknown headers.
+    """
     return min(number_parameter(request.headers, wire.HEADER_PAGE_ROWS) or most, most)
 
 
 def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
-    """Yield the index keys of all parts, each with the place of its part."""
+    """Yield the index keys that match the parts of a selection, each as (position of its part, key)."""
     for place, part in enumerate(parts):
         start = bytes.fromhex(part.after) + b"\x00"
         for prefix in COMPACT.lists(view, part.scope, part.value):

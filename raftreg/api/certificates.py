@@ -12,13 +12,13 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.state import revocations
 
-# A revocation is dated by the machine of the authority. One from the future would also cover the next certificate,
-# and one from the past would miss the stolen one.
+# The machine with the CA key dates a revocation. A date in the future would also revoke the next certificate, and a
+# date in the past would miss the stolen certificate.
 _CLOCK_ERROR_MAX_S = 600
 
 
 class RevocationBody(Body):
-    """A `Revocation`."""
+    """The body of a request that revokes certificates, with the fields of `Revocation`."""
 
     role: str
     name: str
@@ -37,8 +37,10 @@ class Certificates(Handlers):
         ]
 
     async def renew(self, request: web.Request) -> web.Response:
-        """{"certificate": the new content of cert.pem} for the certificate of this connection. Any voter signs it, also
-        without a leader: a renewal is revoked with its origin."""
+        """Renew the client certificate of this connection, and respond with {"certificate": the new cert.pem}.
+
+        Any voter can sign, even without a leader, because revoking the original certificate also revokes its renewals.
+        """
         context = self._context
         if context.config.observer:
             raise errors.NotLeader(await context.leadership.known())
@@ -52,11 +54,14 @@ class Certificates(Handlers):
         return context.answer(request, {"certificate": pem.decode()})
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"revocations": [revocation...]}, the latest of each role and name."""
+        """Respond with the latest revocation of each role and name: {"revocations": [...]}."""
         return self._context.answer(request, {"revocations": revocations.listed(await self._context.view(request))})
 
     async def revoke(self, request: web.Request) -> web.Response:
-        """{"revocation", "fenced": whether a session was}. Operators send new ones, gateways earlier ones."""
+        """Store a signed revocation, and respond with {"revocation", "fenced": whether a session was fenced}.
+
+        Operators send new revocations. Gateways resend earlier revocations that a restore has lost.
+        """
         context = self._context
         body = await context.body(request, RevocationBody)
         wanted = Revocation(body.role, body.name, body.issued_until, wire.as_bytes(body.signature, "signature"))
@@ -69,7 +74,7 @@ class Certificates(Handlers):
         if body.role == "peer" and context.addresses.is_member(body.name):
             # Its links would end, and with them perhaps the majority that is needed to remove it.
             raise errors.Conflict(f"{body.name} is a peer of the registry: run `raftreg peer remove {body.name}` first")
-        await context.view(request)  # an earlier one must not replace a later one
+        await context.view(request)  # catch up first: an earlier revocation must not replace a later one
         latest = context.holder.revocation(body.role, body.name, body.issued_until) or wanted
         command = {"op": "revoke_certificates", **msgspec.structs.asdict(latest)}
         return await context.write(request, command)

@@ -29,7 +29,7 @@ from raftreg.state.tables import View, audience
 
 
 class FeedReads(Protocol):
-    """What the feed needs of the consensus service `Reads`."""
+    """The part of the peer's `Reads` service that the changefeed uses: the state and its staleness."""
 
     def view(self) -> View: ...
 
@@ -38,22 +38,23 @@ class FeedReads(Protocol):
 
 Write = Callable[[bytes], Awaitable[None]]
 
-# Waking so many takes 1 to 2 ms, during which other requests and frames between peers wait.
+# Consumers woken in one loop iteration. That takes 1 to 2 ms, during which other requests and Raft messages wait.
 _WOKEN_AT_ONCE = 32
 # How late a heartbeat may be.
 _TICK_S = 0.1
 _LATEST_BYTES_MAX = 131_072
 _LATEST_MAX = 128
-# Chunks in one loop iteration for consumers that lag. After an outage, thousands do.
+# Chunks sent to lagging consumers in one loop iteration. After an outage, thousands of consumers lag.
 _CATCHING_UP_AT_ONCE = 8
 
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """An encoded change, and what filters need: who saw the image before and after it (None: no tenant).
+    """An encoded change, with the fields that feed filters need.
 
-    `gone` is sent to consumers whose filter included the image before and does not now. `author` is the gateway
-    that got the change as the answer to a write.
+    `before` and `after` describe who could see the image before and after the change (None: no tenant). `gone` is the
+    message for consumers whose filter included the image before, but no longer does. `author` is the gateway that
+    received the change in the response to its own write.
     """
 
     whole: bytes
@@ -70,7 +71,7 @@ class _Change:
         return len(self.whole) + len(self.gone) + sum(map(len, self.before["members"] if self.before else ()))
 
     def part(self, wanted: FeedFilter) -> bytes:
-        """Return the bytes for a consumer; they may be empty."""
+        """Return the encoded message that a consumer with this filter gets for the change, or b"" if it gets none."""
         if (self.is_routine and wanted.quiet) or not wanted.wants(self.kind):
             return b""
         if self.kind == "project":
@@ -85,7 +86,7 @@ class _Change:
 
 
 class _Encoded:
-    """The latest encoded changes by revision, at most `bytes_max`. The oldest are evicted first."""
+    """A cache of encoded changes by revision, limited to `bytes_max`. The oldest entries are evicted first."""
 
     def __init__(self, bytes_max: int) -> None:
         self._changes: OrderedDict[int, _Change] = OrderedDict()
@@ -105,14 +106,15 @@ class _Encoded:
 
 
 class Feed:
-    """All feed consumers of one peer. The peer calls `notify` when entries were applied."""
+    """Streams the changefeed to all consumers of one peer. The peer calls `notify` after applying entries."""
 
     def __init__(self, reads: FeedReads, *, epoch: int, limits: Limits) -> None:
         self._reads = reads
         self._epoch = epoch
         self._limits = limits
         self._consumers: set[_Consumer] = set()
-        self._prompt: set[_Consumer] = set()  # the others are quiet: they get changes with their heartbeats
+        # Consumers that are woken for each change. The others (`quiet`) get changes with their heartbeats.
+        self._prompt: set[_Consumer] = set()
         self._places = Shares(limits.feed_consumers_max)
         self._encoded = {as_msgpack: _Encoded(limits.feed_encoded_max_bytes // 2) for as_msgpack in (False, True)}
         self._newest: int | None = None
@@ -137,7 +139,7 @@ class Feed:
         return self._newest
 
     def notify(self, _revision: int = 0) -> None:
-        """Wake the consumers: entries were applied. Returns at once."""
+        """Schedule waking the consumers, because log entries were applied. Returns at once."""
         self._newest = None
         self._latest.clear()
         self._news = True
@@ -187,7 +189,7 @@ class Feed:
             )
 
     def admit(self, caller: str) -> None:
-        """Raise TooManyRequests if this caller may have no more consumers."""
+        """Check that the caller may open another feed connection, and raise TooManyRequests if not."""
         if not self._places.free_for(caller):
             raise errors.TooManyRequests(
                 f"this peer has {self.consumers} feed consumers, and no place for another one of {caller} "
@@ -206,7 +208,7 @@ class Feed:
         own: str | None = None,
         compresses: bool = False,
     ) -> None:
-        """Write changes and heartbeats until `close`. `write` waits while the consumer's buffer is full.
+        """Stream changes and heartbeats to one consumer until `close`. `write` waits while its buffer is full.
 
         When an image leaves the filter, the message is {"type": "gone", "cursor", "number", "uuid", "version"}. When
         changes are compacted before the consumer has read them, the last message is {"type": "error", "error"}.
@@ -255,6 +257,7 @@ class Feed:
         return data, revision
 
     def _brief(self, rows: list[tuple[_Change, bytes]], revision: int, own: str | None, as_msgpack: bool) -> bytes:
+        """Join the rows' messages, replacing each run of changes by the gateway `own` with one "own" message."""
         parts: list[bytes] = []
         for is_own, group in groupby(rows, lambda row: row[0].author == own and row[1] is row[0].whole):
             run = [part for _, part in group]
@@ -265,7 +268,9 @@ class Feed:
         return b"".join(parts)
 
     def _chunk(self, after: int, as_msgpack: bool, wanted: FeedFilter) -> tuple[list[tuple[_Change, bytes]], int]:
-        """Return the change of each next revision with the consumer's part of it, and the last revision."""
+        """Return the next changes after revision `after`, each with its filtered message, and the last revision
+        read.
+        """
         cache = self._encoded[as_msgpack]
         limits = self._limits
         newest = self.newest
@@ -348,7 +353,7 @@ class _Consumer:
         self.heartbeat_due = 0.0
 
     async def run(self, write: Write, heartbeat_s: float, *, compresses: bool) -> None:
-        """Send changes, then wait for more. Heartbeats are sent at least every `heartbeat_s`."""
+        """Send changes to the consumer until the feed closes, with a heartbeat at least every `heartbeat_s`."""
         feed = self._feed
         as_msgpack = self._as_msgpack
         behind = True

@@ -35,7 +35,7 @@ from raftreg.wan.paths import extend_for_connection
 
 logger = logging.getLogger(__name__)
 
-# The most that HTTP and TLS add to one write.
+# The maximum overhead that HTTP and TLS add to one write.
 _FRAMING_BYTES = 1024
 _FOLLOW_PARAMETERS = {"after", "heartbeat_s", *FILTERS}
 _BOOTSTRAP_PARAMETERS = {
@@ -49,14 +49,19 @@ _BOOTSTRAP_PARAMETERS = {
 
 
 class ZoneBody(Body):
-    """The filter of a gateway that learns its tenants, of which a query can name too few."""
+    """The feed filter of a gateway that learns its tenants. It is a body, because a query string holds too few
+    tenants.
+    """
 
     zone: Name
     tenants: Annotated[list[Name], Meta(max_length=PROJECTS_MAX)]
 
 
 class CompactBody(Body):
-    """One of both: the lowest revision to keep, or the age in seconds of the oldest change to keep."""
+    """The body of a compaction request, with exactly one of its fields.
+
+    `floor` is the lowest revision to keep; `age_s` is the age in seconds of the oldest change to keep.
+    """
 
     floor: int | None = None
     age_s: int | None = None
@@ -74,9 +79,10 @@ class Changes(Handlers):
         ]
 
     async def _refuse_future(self, cursor: wire.Cursor) -> None:
-        """Raise BadRequest for a cursor that no answer had: all changes up to it would be skipped.
+        """Reject a cursor beyond the newest change with BadRequest, since all changes up to it would be skipped.
 
-        This peer may also lag, and the cursor be from another one. Without a majority it gets the benefit of the doubt.
+        This peer may merely lag behind the peer that issued the cursor, so it catches up first. If it can't, as without
+        a quorum, the cursor is accepted.
         """
         with contextlib.suppress(errors.NoQuorum, errors.Overloaded):
             await self._context.reads.barrier("linearizable")
@@ -103,7 +109,7 @@ class Changes(Handlers):
         wanted = self._filter(request)
         if request.method == "POST":
             body = await context.body(request, ZoneBody)
-            context.free_room(request)  # the answer has no end
+            context.free_room(request)  # the response never ends, so release the body's memory now
             wanted = replace(wanted, tenants=wanted.tenants.union(body.tenants), zone=body.zone)
         wanted = replace(wanted, quiet=flag_parameter(request.headers, wire.HEADER_QUIET))
         context.feed.check(cursor)
@@ -136,7 +142,7 @@ class Changes(Handlers):
         return response
 
     async def bootstrap(self, request: web.Request) -> web.Response:
-        """{"images", "next", "start"}: one chunk of all images.
+        """Respond with one chunk of the images that a new feed consumer loads first: {"images", "next", "start"}.
 
         A consumer reads all chunks, then follows the feed from the `start` of the first one, and merges by version: an
         image that changes meanwhile is sent again by the feed. The filters are those of the feed.
@@ -176,7 +182,7 @@ class Changes(Handlers):
         return replace(wanted, replica_zone=zone) if wanted.tenants else wanted
 
     async def compact(self, request: web.Request) -> web.Response:
-        """{"floor", "more"}: remove changes below `floor`, or older than `age_s`. For operators.
+        """Remove changes below `floor`, or older than `age_s`, and respond with {"floor", "more"}. For operators.
 
         It takes many commands, each bounded in rows and bytes. `more` means that the deadline came before the floor
         was reached: send the request again. It is safe to repeat, so it needs no idempotency key.
@@ -207,7 +213,9 @@ class Changes(Handlers):
 
 
 class _Writer:
-    """Writes to one consumer. While its socket is full, a write waits for as long as the consumer keeps reading."""
+    """Writes feed data to one consumer. While the socket is full, a write waits as long as the consumer keeps
+    reading.
+    """
 
     def __init__(self, request: web.Request, response: web.StreamResponse, limits: Limits) -> None:
         transport = request.transport
@@ -221,7 +229,10 @@ class _Writer:
         self._never_waits_bytes = low - _FRAMING_BYTES
 
     async def __call__(self, data: bytes) -> None:
-        """Raises TimeoutError after closing the connection of a slow consumer, ConnectionError when it is closed."""
+        """Write `data` to the consumer.
+
+        Raises TimeoutError after disconnecting a consumer that reads too slowly, and ConnectionError if it has gone.
+        """
         if self._transport.is_closing():
             raise ConnectionResetError("the consumer has disconnected")
         if self._transport.get_write_buffer_size() + len(data) <= self._never_waits_bytes:

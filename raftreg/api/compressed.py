@@ -11,7 +11,7 @@ from raftreg import errors
 from raftreg.protocol import wire
 from raftreg.wan import compression
 
-# Above the response to the largest batch of a gateway, and below what clients unpack.
+# Larger than the response to a gateway's largest batch, and smaller than the clients' limit for decompression.
 _COMPRESSED_MAX_BYTES = 32 << 20
 
 
@@ -20,7 +20,7 @@ def wants_compression(request: web.Request) -> bool:
 
 
 def is_compressed(request: web.Request) -> bool:
-    """Whether the request's body is compressed. Raises BadRequest for an unsupported encoding."""
+    """Return whether the request's body is compressed. Raises BadRequest for an unsupported encoding."""
     encoding = request.headers.get("Content-Encoding", "identity")
     if encoding not in ("identity", compression.ENCODING):
         raise errors.BadRequest(f"send the body without Content-Encoding, or with {compression.ENCODING}")

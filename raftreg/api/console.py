@@ -1,4 +1,4 @@
-"""The console at a peer: its page, and the two documents that the page is drawn from."""
+"""Serves the web console at a peer: its page, and the `overview` and `activity` documents that the page displays."""
 
 from __future__ import annotations
 
@@ -24,18 +24,19 @@ from raftreg.state.schema import Change, Zone
 from raftreg.state.servers.rows import doubts_of
 from raftreg.state.tables import View
 
-# A page asks twice a second, whatever the size of the registry and its rate of changes.
+# Limits of the activity document. A page polls twice a second, whatever the registry's size and rate of changes.
 ZONES_MAX = 500
 CHANGES_MAX = 10
 BASE_IMAGES_MAX = 5
 _CHANGED_MAX = 8
-_LATE_S = 1.0  # as on the page
+_LATE_S = 1.0  # the delay after which a heartbeat is late; the page uses the same value
 
 
 def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
-    """Raise Forbidden for a request that a web page has caused, other than a read by the console or a link to it.
+    """Reject cross-site browser requests with Forbidden. Reads by the console, and links to it, are allowed.
 
-    A browser that has a client certificate, or runs beside a peer without TLS, lends its rights to every page.
+    Otherwise any web page could use the rights of a browser that has a client certificate, or that runs on the machine
+    of a peer without TLS.
     """
     headers = request.headers
     if not config.api_tls and not _is_own_host(headers.get("Host", "localhost"), config):
@@ -46,8 +47,11 @@ def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
 
 
 def _is_own_host(header: str, config: PeerConfig) -> bool:
-    """A page can have its own name resolved to this machine, and the browser then takes the API for a part of it.
-    No site has a name without a dot."""
+    """Return whether a Host header names a loopback address, a configured peer, or a host without a dot.
+
+    This prevents DNS rebinding, in which a web site resolves its own name to this machine. No web site has a name
+    without a dot.
+    """
     try:
         host = urlsplit(f"//{header}").hostname or ""
     except ValueError:
@@ -59,7 +63,7 @@ def _is_own_host(header: str, config: PeerConfig) -> bool:
 class Console:
     """Handlers of /console/, /registry/v1/overview and activity.
 
-    The peer asks the others with its own certificate `tls`, and only for what every caller may read too.
+    This peer queries the other peers with its own certificate `tls`, but only for data that every caller may read.
     """
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages | None]) -> None:
@@ -81,7 +85,7 @@ class Console:
             await self._overview.close()
 
     async def overview(self, request: web.Request) -> web.Response:
-        """The status of all peers, with the leader's activity."""
+        """Respond with the status of all peers, and the leader's `activity` document."""
         if self._overview is None:
             if not (peers := self._context.addresses.api()):
                 raise errors.Unavailable("this peer knows no address of a peer's API: set api_peers")
@@ -89,7 +93,10 @@ class Console:
         return self._context.answer(request, await self._overview.document())
 
     async def activity(self, request: web.Request) -> web.Response:
-        """Servers, zones, rules and the latest changes. Only the leader has the heartbeats."""
+        """Respond with the console's summary of servers, zones, rules, base images and the latest changes.
+
+        Only the leader can include the data from the zones' heartbeats.
+        """
         context = self._context
         servers = self._servers.document()
         view = context.reads.view()
@@ -114,7 +121,11 @@ class Console:
         return context.answer(request, document)
 
     def _worst(self, view: View, zones: list[Zone]) -> list[Zone]:
-        """Those in trouble come first. The page judges a rule by its zones, so theirs come before all, also retired."""
+        """Return the `ZONES_MAX` zones that the console should show, unhealthy zones first.
+
+        Unhealthy or retired zones that a replication rule names precede all others, because the page derives a rule's
+        health from its zones.
+        """
         rules = replication.rules_of(view).values()
         named = {zone for rule in rules for zone in (*rule.get("from_zones", ()), *rule.get("to_zones", ()))}
 
@@ -146,7 +157,7 @@ class Console:
 
 
 def _base_images(counted: BaseImages | None) -> Document | None:
-    """Return the sums of the report on distribution, and the newest images that need attention."""
+    """Summarize the distribution of base images for the console: totals, and the newest images that need attention."""
     if counted is None:
         return None
     report = counted.report
@@ -166,7 +177,7 @@ def _base_images(counted: BaseImages | None) -> Document | None:
 
 
 def _summary(change: Change) -> Document:
-    """Return a change without its rows: what it is `about`, and which attributes it `changed`."""
+    """Summarize a change for the console: its actor, the object's name (`about`), and the `changed` attributes."""
     actor = change["actor"]
     summary: Document = {
         "revision": change["revision"],

@@ -1,6 +1,6 @@
-"""What all handlers of the registry API share: the caller, the request's fields, the peer's services, the answer.
+"""Shared code of the API's handlers: identifies callers, parses requests, proposes commands and builds responses.
 
-Handlers raise the errors of `raftreg.errors`; `raftreg.api.admission` turns them into answers.
+Handlers raise the errors of `raftreg.errors`; `raftreg.api.admission` turns them into responses.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ _ORIGIN_HEADERS: tuple[tuple[Literal["zone", "gateway"], str], ...] = (
 )
 _ACTOR_BYTES_MAX = 255
 PATIENCE: ContextVar[float | None] = ContextVar("patience", default=None)
-"""Until when the current request may wait for a leader, over all its attempts; None: the default."""
+"""The deadline until which the current request may wait for a leader, over all its attempts; None for the default."""
 _PAGE_STEP_ROWS = 50
 
 
 class Proposer(Protocol):
-    """What the API needs of the consensus service `Proposer`."""
+    """The part of the peer's `Proposer` service that the API uses to replicate commands."""
 
     async def propose(
         self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
@@ -68,7 +68,7 @@ class Proposer(Protocol):
 
 
 class Reads(Protocol):
-    """What the API needs of the consensus service `Reads`."""
+    """The part of the peer's `Reads` service that the API uses to read the state at a given consistency."""
 
     async def barrier(self, consistency: str, max_staleness_s: float | None = None) -> None: ...
 
@@ -78,7 +78,7 @@ class Reads(Protocol):
 
 
 class Leadership(Protocol):
-    """What the API needs of the consensus service `Leadership`."""
+    """The part of the peer's `Leadership` service that the API uses to find the leader and to transfer leadership."""
 
     version: int
 
@@ -98,8 +98,7 @@ class Leadership(Protocol):
 
 @dataclass(slots=True)
 class Caller:
-    """The sender of a request: the subject of its certificate, when that was issued, and the actor for its
-    commands."""
+    """The sender of a request: its certificate's subject and issue time, and the actor recorded in its commands."""
 
     subject: Subject
     actor: Actor
@@ -111,16 +110,17 @@ class Caller:
 
 
 CALLER = web.RequestKey("caller", Caller)
-# Whose body it is, and how many bytes of memory it takes.
+# The memory reserved for the request's body: the caller that is charged, and the number of bytes.
 _ROOM = web.RequestKey("room", tuple[str, int])
 _BODY = web.RequestKey("body", bytes)
 
 
 @dataclass
 class Context:
-    """The services of one peer. While it is `stopping`, connections are closed after their next answer.
+    """The services of one peer, and the methods with which API handlers read requests and build responses.
 
-    `now_us` is the registry's time, by which the age of idempotency keys and changes is judged.
+    While `stopping` is set, connections are closed after their next response. `now_us` returns the registry's time,
+    which determines the age of idempotency keys and changes.
     """
 
     proposer: Proposer
@@ -154,7 +154,7 @@ class Context:
         return self.config.limits
 
     def stop(self) -> None:
-        """The peer stops: end the requests that have no end of their own."""
+        """Mark the peer as stopping, and end the long-lived requests: changefeeds and WebSockets."""
         self.stopping = True
         self.feed.close()
         for transport in list(self._lasting):
@@ -162,7 +162,7 @@ class Context:
 
     @contextmanager
     def lasting(self, request: web.Request) -> Iterator[None]:
-        """The request's connection ends with the block, or at `stop`, without waiting for its caller."""
+        """Track a long-lived request, and abort its connection when the block ends or `stop` is called."""
         transport = request.transport
         if transport is None:
             raise ConnectionResetError("the client has gone")
@@ -176,9 +176,10 @@ class Context:
     # -- the request ----------------------------------------------------------------------------------------------
 
     def admit(self, request: web.Request, route: str) -> None:
-        """Find out who sends a request. Raises Forbidden for a certificate that has no role, or not the right to it.
+        """Identify and authorize the sender of a request. Every request passes here before its handler runs.
 
-        Every request passes here before anything else is done for it.
+        Raises Forbidden if the certificate has no role or no right to the route, CertificateRevoked, and
+        GatewayRetired.
         """
         caller = self._caller(request)
         actor = caller.actor
@@ -194,7 +195,7 @@ class Context:
         self._refuse_retired(caller)
 
     def refuse_revoked(self, request: web.Request) -> None:
-        """Raise CertificateRevoked if that has happened since the request was admitted."""
+        """Check the caller's certificate again, and raise CertificateRevoked if it was revoked since `admit`."""
         caller = self.caller(request)
         self._refuse_revoked(caller.subject, caller.issued_us)
 
@@ -240,7 +241,9 @@ class Context:
         return Caller(subject, actor, issued_us)
 
     def _certificate(self, request: web.Request) -> tuple[Subject, int]:
-        """Return the subject of the connection, and when its certificate was issued."""
+        """Return the subject and the issue time of the client certificate. Without TLS, the caller is a local
+        operator.
+        """
         if not self.config.api_tls:
             return _LOCAL_OPERATOR, 0
         connection = connection_of(request)
@@ -249,9 +252,10 @@ class Context:
         return connection.subject, connection.issued_us
 
     def _forwarded(self, request: web.Request, peer: Subject) -> Subject:
-        """Return the caller for whom a peer speaks. Only voters are believed, since they could write to the log anyway.
+        """Return the original caller of a request that `peer` has forwarded.
 
-        A forwarded request goes no further: the next peer would vouch for it with its own name.
+        Only voters are trusted with this, since they could write to the log anyway. The request must be marked so that
+        it is not forwarded again: the next peer would vouch for it with its own name.
         """
         if not self.addresses.is_voter(peer.name, peer.incarnation):
             raise errors.Forbidden(f"peer {peer.name} is not a voter of this cluster, so it can't forward requests")
@@ -260,7 +264,7 @@ class Context:
         return parse_subject(request.headers[wire.HEADER_FORWARDED_SUBJECT])
 
     def _impersonate(self, request: web.Request, actor: Actor) -> None:
-        """Without TLS, headers name the gateway on whose behalf a local caller acts."""
+        """Let a local caller act as the zone and gateway in its request headers. Has no effect if the API uses TLS."""
         if self.config.api_tls:
             return
         for name, header in _ORIGIN_HEADERS:
@@ -269,9 +273,9 @@ class Context:
                 actor.pop("admin", None)
 
     async def body(self, request: web.Request, kind: type[AnyBody], *, optional: bool = False) -> AnyBody:
-        """Return the body as its type; `optional` accepts a request without one.
+        """Read the request's body, and return it as an instance of `kind`. `optional` accepts an empty body.
 
-        Raises BadRequest. A body above the limit is answered with TooLarge.
+        Raises BadRequest. A body above the limit gets the response TooLarge.
         """
         data = await self.read_body(request)
         if not data:
@@ -286,7 +290,7 @@ class Context:
         return await self.decoding.decoded(self.caller(request).subject.key, data, decode)
 
     async def read_body(self, request: web.Request) -> bytes:
-        """Return the uncompressed body. It is kept, since the request may be forwarded, or handled again."""
+        """Return the request's uncompressed body. It is cached, since the request may be forwarded or handled again."""
         data: bytes | None = request._state.get(_BODY)
         if data is not None:
             return data
@@ -312,7 +316,10 @@ class Context:
             ) from None
 
     def _take_room(self, request: web.Request, size: int) -> None:
-        """Set the memory that counts for the request's body until `free_room`. Raises TooManyRequests."""
+        """Reserve `size` bytes of the caller's memory budget for the request's body, until `free_room`.
+
+        Replaces the request's earlier reservation. Raises TooManyRequests.
+        """
         self.free_room(request)
         caller = self.caller(request).subject.key
         if not self._bodies.free_for(caller, size):
@@ -321,12 +328,12 @@ class Context:
         request._state[_ROOM] = caller, size
 
     def free_room(self, request: web.Request) -> None:
-        """The request has ended, or needs its body no more."""
-        if _ROOM in request._state:  # a miss in the request itself is slow
+        """Release the memory reserved for the request's body, once the request has ended or no longer needs it."""
+        if _ROOM in request._state:  # `in request` is slow for a missing key
             self._bodies.give_back(*request._state.pop(_ROOM))
 
     def deadline_s(self, request: web.Request) -> float:
-        """Return how long the caller waits for a write."""
+        """Return the seconds that a write may take: the caller's deadline header up to a limit, or else the default."""
         text = request.headers.get(wire.HEADER_DEADLINE_MS)
         if text is None:
             return self.limits.propose_deadline_s
@@ -335,7 +342,9 @@ class Context:
         return min(int(text[:12]) / 1000, self.limits.propose_deadline_max_s)
 
     def key(self, request: web.Request) -> str | None:
-        """Return the idempotency key. Raises BadRequest if it is too long, Conflict if its time is too old."""
+        """Return the request's idempotency key, or None. Raises BadRequest if it is invalid, Conflict if it has
+        expired.
+        """
         key = request.headers.get(wire.HEADER_KEY)
         if key is None:
             return None
@@ -345,7 +354,7 @@ class Context:
         return _utf8(key, wire.HEADER_KEY)
 
     def check_age(self, key: str) -> None:
-        """Raise Conflict if the time in an idempotency key is so old that its result isn't stored any more."""
+        """Reject an idempotency key with Conflict if its timestamp is so old that its result is no longer stored."""
         dated = _DATED_KEY.match(key)
         if dated and self.now_us() / 1e6 - int(dated[1]) > self.limits.idempotency_retention_h * 3600:
             raise errors.Conflict(
@@ -357,13 +366,13 @@ class Context:
     # -- writes ---------------------------------------------------------------------------------------------------
 
     async def write(self, request: web.Request, command: Unchecked, status: int = 200) -> web.Response:
-        """Replicate a command as `propose` does, and answer with its result."""
+        """Replicate a command as `propose` does, and return a response with its result."""
         return self.answer(request, await self.propose(request, command), status)
 
     async def propose(self, request: web.Request, command: Unchecked) -> Ok:
         """Replicate a command of the caller and return the `ok` of its result.
 
-        Raises its refusal, and what `Proposer.propose` raises.
+        Raises the state machine's refusal as an error, and the errors of `propose_all` and `Proposer.propose`.
         """
         own: dict[str, object] = {"actor": self.caller(request).actor}
         key = self.key(request)
@@ -380,7 +389,7 @@ class Context:
         Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
         """
         subject = self.caller(request).subject
-        self.refuse_revoked(request)  # its body may have taken long
+        self.refuse_revoked(request)  # the body may have taken long to arrive
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except commands.Invalid as invalid:
@@ -411,7 +420,9 @@ class Context:
     # -- reads ----------------------------------------------------------------------------------------------------
 
     async def view(self, request: web.Request) -> View:
-        """Return the state, as fresh as the request asks for. Use it before the next await only."""
+        """Return a view of the state at the consistency that the request specifies. It is valid until the next
+        await.
+        """
         consistency = "linearizable"
         staleness = None
         if request.rel_url.raw_query_string:
@@ -426,15 +437,15 @@ class Context:
         return self.reads.view()
 
     def page_rows(self, request: web.Request) -> int:
-        """Return how many rows the page may have: at least 1."""
+        """Return the page size for a listing: the `limit` parameter or the default, from 1 to `page_rows_max`."""
         limit = number_parameter(request.query, "limit")
         wanted = self.limits.page_rows_default if limit is None else limit
         return max(1, min(wanted, self.limits.page_rows_max))
 
-    # -- answers --------------------------------------------------------------------------------------------------
+    # -- responses ------------------------------------------------------------------------------------------------
 
     def headers(self) -> dict[str, str]:
-        """Return the headers of every answer: the cluster, the state that it is from, and its staleness."""
+        """Return the headers of every response, which name cluster, peer and leader, and how current the state is."""
         freshness = self.reads.freshness()
         headers = {
             wire.HEADER_CLUSTER: self.cluster_id,
@@ -454,7 +465,7 @@ class Context:
     def answer(
         self, request: web.Request, value: Any, status: int = 200, headers: Mapping[str, str] | None = None
     ) -> web.Response:
-        """Return an answer with `value` in the encoding that the caller accepts."""
+        """Return a response with `value` in the encoding that the caller accepts."""
         as_msgpack = wants_msgpack(request)
         if status >= 400 or request.method != "GET":
             headers = {**(headers or {}), wire.HEADER_REQUEST_ID: request_id(request)}
@@ -463,7 +474,7 @@ class Context:
     def encoded(
         self, body: bytes, as_msgpack: bool, status: int = 200, headers: Mapping[str, str] | None = None
     ) -> web.Response:
-        """Return an answer with an encoded body."""
+        """Return a response with the standard headers and a body that is already encoded."""
         fields = self.headers()
         fields["Content-Type"] = wire.MSGPACK if as_msgpack else wire.JSON
         if headers:
@@ -472,14 +483,17 @@ class Context:
 
 
 class Handlers:
-    """The base of the classes that have the routes of one noun."""
+    """The base class for a group of route handlers that serve one kind of resource."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
 
 
 def _note_results(request: web.Request, results: Sequence[Any]) -> None:
-    """A batch, and the operations of a session, are answered with 200 even if they are refused."""
+    """Add the outcome of the proposed commands to the request's log line.
+
+    The HTTP status is not enough: batches and session operations get 200 even if they are refused.
+    """
     inner = [result["ok"].get("result", result) if "ok" in result else result for result in results]
     refusals = [result["error"] for result in inner if "error" in result]
     if len(results) > 1:
@@ -500,12 +514,14 @@ def connection_of(request: web.Request) -> Checked:
 
 
 def format_subject(subject: Subject) -> str:
-    """Return the header value by which a follower names the caller to the leader."""
+    """Return the header value that identifies the original caller when a follower forwards a request."""
     return ";".join((subject.name, subject.role, subject.zone or ""))
 
 
 def parse_subject(text: str) -> Subject:
-    """Parse a value of `format_subject`. Raises BadRequest, and Forbidden for a role that peers can't speak for."""
+    """Parse a header value made by `format_subject`. Raises BadRequest, and Forbidden for a role that is never
+    forwarded.
+    """
     parts = text.split(";")
     if len(parts) != 3 or parts[1] not in certificates.ROLES:
         raise errors.BadRequest(f"{wire.HEADER_FORWARDED_SUBJECT} is malformed")
@@ -515,7 +531,7 @@ def parse_subject(text: str) -> Subject:
 
 
 def wants_msgpack(request: web.Request) -> bool:
-    """Whether to answer in msgpack: by Accept, or else as the request was encoded."""
+    """Return whether the response should be msgpack, according to Accept or else the request's Content-Type."""
     headers = request.headers
     accept = headers.get("Accept", "*/*")
     if wire.MSGPACK in accept:
@@ -530,7 +546,10 @@ def _short(value: str, header: str) -> str:
 
 
 def _utf8(value: str, header: str) -> str:
-    """aiohttp passes other bytes of a header on as surrogates, which can't be encoded."""
+    """Return a header's value, or raise BadRequest if it is not valid UTF-8.
+
+    aiohttp decodes invalid bytes as surrogates, which could not be encoded later.
+    """
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -539,16 +558,16 @@ def _utf8(value: str, header: str) -> str:
 
 
 Read = Callable[[int | None, int], tuple[list[Image], int | None]]
-"""Reads up to `count` images after a marker: (images, the next marker, or None at the end)."""
+"""A function (marker, count) that returns up to `count` images after the marker, and the next marker or None."""
 
 
 def fill_page(
     read: Read, marker: int | None, rows_max: int, bytes_max: int, *, as_msgpack: bool
 ) -> tuple[list[bytes], int | None]:
-    """Return encoded images up to the first limit that is reached, and the next marker, or None at the end.
+    """Read and encode images until `rows_max` or `bytes_max` is reached. Return them, and the next marker or None.
 
-    It reads a few images at first, so that it decodes few more than a page of large ones holds, and then more at a
-    time: each read may have to look at many others.
+    The first read is small, so that little is decoded in vain if the images are large. Later reads grow, because each
+    may have to scan many images that don't match. A page also ends when a read reaches its scan limit.
     """
     rows: list[bytes] = []
     size = 0
@@ -573,7 +592,7 @@ _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
 
 def refuse_unknown(query: Mapping[str, str], known: Collection[str], besides: str = "") -> None:
-    """Raise BadRequest for an unknown parameter: a misspelt filter would return everything."""
+    """Reject unknown query parameters with BadRequest, since a misspelt filter would return everything."""
     unknown = next((name for name in query if name not in known), None)
     if unknown is not None:
         raise errors.BadRequest(f"unknown parameter {unknown[:80]!r}; known are {', '.join(sorted(known))}{besides}")

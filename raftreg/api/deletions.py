@@ -18,7 +18,7 @@ from raftreg.state.servers.standing import standing_of
 from raftreg.state.tables import read_head
 
 _STEP_IMAGES = 200
-# The standing of a copy takes reading up to 34 images.
+# Copies checked in one loop iteration. Each check reads up to 34 images.
 _STEP_COPIES = 16
 
 
@@ -31,7 +31,7 @@ class DataKeysBody(Body):
 
 
 class ConfirmationBody(Body):
-    """`numbers` are images whose data the zone has removed."""
+    """The body with which a zone confirms that it has removed the data of the images with these `numbers`."""
 
     numbers: list[Any]
 
@@ -41,13 +41,13 @@ class StandingsBody(Body):
 
 
 class OfferBody(Body):
-    """`copy` has the fields of `OfferCopy`."""
+    """The body with which a zone registers a copy that the registry has lost. `copy` has the fields of `OfferCopy`."""
 
     copy: dict[str, Any]
 
 
 class Deletions(Handlers):
-    """Handlers of /registry/v1/images/fates, images/by-data, and a zone's deletions, standings and offers."""
+    """Handlers of the routes with which gateways decide whether image data may be removed, and report the outcome."""
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -59,7 +59,10 @@ class Deletions(Handlers):
         ]
 
     async def statuses(self, request: web.Request) -> web.Response:
-        """{"fates": [{"fate": "live", "deleted" or "unknown", ...}...]}, one for each image, in order."""
+        """Respond with the deletion status of each requested image, in order.
+
+        The body is {"fates": [{"fate": "live", "deleted" or "unknown", ...}, ...]}.
+        """
         context = self._context
         images = (await context.body(request, StatusesBody)).images
         if not 0 < len(images) <= context.limits.fates_max:
@@ -69,7 +72,10 @@ class Deletions(Handlers):
         return context.answer(request, {"fates": [queries.deletion_status(view, ref) for ref in refs]})
 
     async def by_data(self, request: web.Request) -> web.Response:
-        """{"images": [{"number", "uuid", "zone", "placed_by"} or null...]}: for each key the image with the data."""
+        """Respond with the image that owns each requested data key.
+
+        The body is {"images": [{"number", "uuid", "zone", "placed_by"} or null, ...]}.
+        """
         context = self._context
         keys = (await context.body(request, DataKeysBody)).keys
         if not 0 < len(keys) <= context.limits.fates_max:
@@ -82,7 +88,7 @@ class Deletions(Handlers):
         return context.answer(request, {"images": [queries.image_with_data(view, key) for key in keys]})
 
     async def _searched(self, keys: list[str]) -> list[DataOwner | None]:
-        """The same from all images, for a state without the index of data keys."""
+        """Find the image that owns each data key by scanning all images, for a state without the index of data keys."""
         found: dict[str, DataOwner | None] = dict.fromkeys(keys)
         after: int | None = 0
         while after is not None:
@@ -94,7 +100,10 @@ class Deletions(Handlers):
         return [found[key] for key in keys]
 
     async def confirm(self, request: web.Request) -> web.Response:
-        """{"confirmed": for how many of these images the zone was still listed as a holder}. May be repeated."""
+        """Record that a zone has removed the data of deleted images. Safe to repeat.
+
+        Responds with {"confirmed": the number of these images that still listed the zone as a holder}.
+        """
         context = self._context
         zone = request.match_info["zone"]
         numbers = (await context.body(request, ConfirmationBody)).numbers
@@ -104,7 +113,10 @@ class Deletions(Handlers):
         return await context.write(request, command)
 
     async def standings(self, request: web.Request) -> web.Response:
-        """{"copies": the standing of each of the zone's copies, in order, "epoch"}"""
+        """Respond with the status of each listed copy, from which its zone decides whether to delete it.
+
+        The body is {"copies": a `CopyStanding` for each, in order, "epoch"}.
+        """
         context = self._context
         zone = request.match_info["zone"][:NAME_CHARS_MAX]
         copies = (await context.body(request, StandingsBody)).copies
@@ -120,7 +132,9 @@ class Deletions(Handlers):
         return context.answer(request, {"copies": found, "epoch": context.epoch})
 
     async def offer(self, request: web.Request) -> web.Response:
-        """{"number": that of the copy's image}. May be repeated."""
+        """Register a zone's copy that the registry has lost, and respond with its image's {"number"}. Safe to
+        repeat.
+        """
         copy = (await self._context.body(request, OfferBody)).copy
         if named := copy.keys() & {"op", "zone", "actor", "key"}:
             raise errors.BadRequest(f"copy has no field {min(named)}")

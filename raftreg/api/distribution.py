@@ -1,4 +1,4 @@
-"""The distribution of base images over HTTP, and what zones contribute to it."""
+"""The routes that report which zones hold the base images, and that receive this information from the zones."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ class HoldingsBody(Body):
 
 
 class Distribution(Handlers):
-    """Handlers of /registry/v1/distribution, and of a zone's prefetched and holdings.
+    """Handlers of /registry/v1/distribution, zones/{zone}/prefetched and zones/{zone}/holdings.
 
-    `census` has the report for metrics and console, which must not wait for it.
+    `census` computes the distribution report in the background for metrics and the console, which must not wait.
     """
 
     def __init__(self, context: Context) -> None:
@@ -43,7 +43,9 @@ class Distribution(Handlers):
         self._reporting = asyncio.Lock()
 
     async def counting(self, _app: web.Application) -> AsyncIterator[None]:
-        """Run the census for as long as the application."""
+        """Recompute the distribution report in the background while the application runs (an aiohttp cleanup
+        context).
+        """
         task = asyncio.create_task(self.census.run())
         yield
         task.cancel()
@@ -57,7 +59,7 @@ class Distribution(Handlers):
         ]
 
     async def report(self, request: web.Request) -> web.Response:
-        """A `DistributionReport`. All reports together take at most half of the peer's time."""
+        """Respond with a `DistributionReport`. These requests are throttled to half of the peer's CPU time in total."""
         context = self._context
         query = await self._query(request)
         async with self._reporting:
@@ -92,13 +94,16 @@ class Distribution(Handlers):
         return distribution.Query(images, zones, distribution.NAMES_SHOWN if names is None else names)
 
     async def set_prefetched(self, request: web.Request) -> web.Response:
-        """{"changed"}. May be repeated."""
+        """Record or remove a zone's prefetched location of an image, and respond with {"changed"}. Safe to repeat."""
         body = await self._context.body(request, PrefetchedBody)
         copy = {"zone": request.match_info["zone"], "uuid": body.uuid, "location": body.location}
         return await self._context.write(request, {"op": "set_prefetched", **copy})
 
     async def report_holdings(self, request: web.Request) -> web.Response:
-        """{"changed"}. Every zone sends it when it connects, so the same holdings cost no command."""
+        """Store a zone's report of the base images that it has and lacks, and respond with {"changed"}.
+
+        Every zone sends the report when it connects, so an unchanged report is not proposed.
+        """
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, HoldingsBody)
@@ -109,7 +114,7 @@ class Distribution(Handlers):
 
 
 def _separate_withdrawals(report: DistributionReport) -> None:
-    """Move the reason `withdrawn` to a field of its own, since the command of 0.4.0 fails on an unknown reason."""
+    """Move each image's `lacking["withdrawn"]` to a field of its own: the CLI of 0.4.0 fails on unknown reasons."""
     for image in report["images"]:
         if zones := image["lacking"].pop("withdrawn", None):
             image["withdrawn"] = zones

@@ -1,7 +1,7 @@
 """Closes the API of a stopping peer without failing a client's request.
 
 HTTP/1.1 can't announce on an idle connection that it will be closed. So the listener closes first, and new clients
-connect to other peers. Requests on open connections are still answered, with `Connection: close`. Connections that
+connect to other peers. Requests on open connections are still served, with `Connection: close`. Connections that
 stay idle are closed last.
 """
 
@@ -17,9 +17,10 @@ _POLL_S = 0.01
 
 
 async def drain(runner: web.AppRunner, context: Context) -> None:
-    """Call this after leadership was transferred, and `runner.cleanup()` afterwards. Takes at most `drain_max_s`.
+    """Stop accepting connections, and wait up to `drain_max_s` until the open connections are closed or idle.
 
-    Changefeeds and WebSockets end at once: their callers resume at another peer.
+    Call this after leadership was transferred, and call `runner.cleanup()` afterwards. Changefeeds and WebSockets end
+    at once; their clients resume at another peer.
     """
     clock = asyncio.get_running_loop().time
     limits = context.limits

@@ -1,7 +1,7 @@
 """Forwards writes to the leader. A forwarded request has a header that keeps the next peer from forwarding it again.
 
-A peer speaks for gateways and clients only, so that its certificate is never as good as an operator's. Requests of
-operators are redirected: they prove themselves to the leader.
+A peer forwards only the requests of gateways and clients, so that its certificate never grants an operator's rights.
+Operators are redirected instead, and authenticate at the leader.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ _ANSWER_HEADERS = (
 
 
 def _refused_by_observer(not_leader: errors.NotLeader, url: str | None) -> errors.NotLeader:
-    """Peers accept no forwarded requests from observers, so the error names the leader's URL."""
+    """Return an observer's error for a write. It names the leader's URL, since observers may not forward requests."""
     leader = f"{not_leader.leader} at {url}" if url else str(not_leader.leader)
     return errors.NotLeader(not_leader.leader, f"an observer does not accept writes; send them to {leader}", url=url)
 
 
 class _Connector(HttpConnector):
-    """Its waits for a connection can be ended. Their requests have surely not left."""
+    """A connector whose pending connection attempts can be aborted. Their requests have surely not been sent."""
 
     def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
         super().__init__(tls, **options)
@@ -84,7 +84,7 @@ class _Connector(HttpConnector):
 
 
 class Forwarder:
-    """The HTTP client for other peers. Create it in a running event loop, and `close` it."""
+    """Forwards write requests to the leader. Create it in a running event loop, and `close` it."""
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
         self._context = context
@@ -94,7 +94,7 @@ class Forwarder:
         context.leadership.on_change(self._shorten_waits)
 
     async def forward(self, request: web.Request, not_leader: errors.NotLeader) -> web.Response:
-        """Return the leader's answer, or a redirection to the leader.
+        """Forward a request to the leader and return its response, or redirect a caller whose role is not forwarded.
 
         Raises NotLeader or NoQuorum if the write was surely not applied, otherwise OutcomeUnknown.
         """
@@ -113,7 +113,7 @@ class Forwarder:
             return await self._forward(request, moved)
 
     def reaches(self, leader: str | None) -> bool:
-        """Whether this peer can forward writes to that leader."""
+        """Return whether this peer can forward writes to `leader`."""
         return leader in self._context.addresses.api() and not self._context.config.observer
 
     def _url(self, request: web.Request, not_leader: errors.NotLeader) -> str:
@@ -166,14 +166,15 @@ class Forwarder:
                     note(request, forwarded_to=None)
                     raise refused
                 note(request, code=refused.code, reason=refused.message)
-            # Clients take this for the name of the peer at the URL that they asked.
+            # Clients read this header as the name of the peer at the URL that they used.
             back[wire.HEADER_PEER] = self._context.peer_name
             return web.Response(body=data, status=answer.status, headers=back)
 
     def _shorten_waits(self) -> None:
-        """Shorten the wait for answers of a former leader: they come soon or never. If it leads again, restore it.
+        """Adjust the timeouts of forwarded requests after a change of leader.
 
-        Requests that still wait for a connection are tried again.
+        A former leader responds soon or never, so its requests get a short timeout; the full timeout is restored if it
+        leads again. Requests that still wait for a connection are aborted, so that they are retried.
         """
         if self._session is not None and isinstance(self._session.connector, _Connector):
             self._session.connector.end_waits()
@@ -185,7 +186,7 @@ class Forwarder:
 
     def _client(self) -> aiohttp.ClientSession:
         if self._session is None:
-            # A leader that keeps its links is only busy.
+            # Allow extra time: a leader whose Raft links stay up is only busy.
             connect_s = self._context.limits.forward_connect_s + self._context.config.timing.transfer_max_s
             connector = _Connector(self._tls, limit=self._context.limits.forward_connections_max, keepalive_timeout=60)
             self._session = aiohttp.ClientSession(
@@ -204,7 +205,7 @@ class Forwarder:
 
 
 def _refusal(data: bytes, content_type: str, status: int) -> errors.RegistryError | None:
-    """Return the error in an answer, if it has one."""
+    """Return the registry error encoded in a response body, or None if there is none."""
     try:
         return errors.from_fields(wire.decode(data, content_type)["error"], status)
     except (errors.BadRequest, KeyError, TypeError):

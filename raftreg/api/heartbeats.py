@@ -1,7 +1,7 @@
-"""Heartbeats of gateways: each as a request, or many over one WebSocket.
+"""Receives the heartbeats of gateways, as single requests or as messages over a WebSocket.
 
-A message costs a fraction of a request. The WebSocket carries successes only. On anything else it ends, and the
-gateway's next request learns why. A heartbeat with `relay` may be answered by any peer (`raftreg.api.relay`).
+A message costs a fraction of a request. The WebSocket carries only successes: any error closes it, and the gateway's
+next request gets the reason. Any peer may respond to a heartbeat with `relay` (`raftreg.api.relay`).
 """
 
 from __future__ import annotations
@@ -21,18 +21,20 @@ from raftreg.protocol import wire, zone_report
 from raftreg.protocol.zone_report import ZoneReport
 
 MESSAGE_BYTES_MAX = 2048
-"""A heartbeat with the longest name and report fits into that."""
+"""The maximum size of a WebSocket message. It fits a heartbeat with the longest name and report."""
 
 
 class HeartbeatBody(Body):
-    """`gateway` is by default the caller; `level` is the highest feature level that it supports."""
+    """The body of a heartbeat request. `gateway` defaults to the caller; `level` is its highest supported feature
+    level.
+    """
 
     gateway: str | None = None
     level: int | None = None
 
 
 class _Message(msgspec.Struct):
-    """A heartbeat in a WebSocket. Unknown fields are ignored, as in the report."""
+    """A heartbeat sent over a WebSocket. Unknown fields are ignored, as in `ZoneReport`."""
 
     gateway: str
     level: int
@@ -59,7 +61,7 @@ class Heartbeats:
         ]
 
     async def one(self, request: web.Request) -> web.Response:
-        """Renew the zone's lease, which the leader keeps in memory."""
+        """Handle a single heartbeat: renew the zone's lease, which the leader keeps in memory."""
         context = self._context
         body = await context.body(request, HeartbeatBody, optional=True)
         gateway = context.caller(request).subject.name if body.gateway is None else body.gateway
@@ -82,7 +84,7 @@ class Heartbeats:
         return lease | {"zones": context.leases.zone_count()}
 
     async def summary(self, request: web.Request) -> web.Response:
-        """Renew the leases of zones whose heartbeats a follower or observer has answered."""
+        """Renew the leases of the zones whose heartbeats a follower or observer has relayed."""
         context = self._context
         sender = context.caller(request).subject
         if sender.role == "peer" and not context.addresses.is_voter(sender.name, sender.incarnation):
@@ -92,8 +94,11 @@ class Heartbeats:
         return context.answer(request, {})
 
     async def many(self, request: web.Request) -> web.WebSocketResponse:
-        """Answer each message {"gateway", "level", "report", "relay"} with {"lease", "headers"}, both in msgpack."""
-        if "peer" in self._context.caller(request).actor:  # it would outlast that peer's removal
+        """Open a WebSocket, and serve a gateway's heartbeats over it.
+
+        Each message {"gateway", "level", "report", "relay"} gets the response {"lease", "headers"}, both in msgpack.
+        """
+        if "peer" in self._context.caller(request).actor:  # a forwarded WebSocket would outlast that peer's removal
             raise errors.Forbidden("a peer forwards single heartbeats only; open the WebSocket at the leader itself")
         socket = web.WebSocketResponse(autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX)
         try:

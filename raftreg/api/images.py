@@ -35,7 +35,7 @@ from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
 _NUMBER_MAX = 2**53 - 1
-# Of the answers with one image that are kept: about 10 MB at most.
+# Limits of the cache of single-image responses, which takes about 10 MB at most.
 _SHOWN_MAX = 1024
 _SHOWN_ROW_BYTES_MAX = 2048
 
@@ -114,7 +114,7 @@ class Images:
         return context.answer(request, ok, 201, location)
 
     async def show(self, request: web.Request) -> web.Response:
-        """{"image": image}"""
+        """Respond with the image that the path names: {"image": image}."""
         ref = reference(request)
         view = await self._context.view(request)
         if len(ref) == 1 and (row := queries.live_row(view, ref)) and len(row) <= _SHOWN_ROW_BYTES_MAX:
@@ -126,7 +126,7 @@ class Images:
         return self._context.answer(request, {"image": _found(image, ref)})
 
     async def history(self, request: web.Request) -> web.Response:
-        """{"number", "uuid", "is_kept", "acts", "next": the `after` of the next page, or null}"""
+        """Respond with a page of an image's audit history: {"number", "uuid", "is_kept", "acts", "next"}."""
         ref = reference(request)
         after = number_parameter(request.query, "after") or 0
         view = await self._context.view(request)
@@ -140,7 +140,7 @@ class Images:
         return self._context.answer(request, {**about, "acts": acts, "next": following})
 
     async def update(self, request: web.Request) -> web.Response:
-        """Change attributes. `base_version` or If-Match refuse it if one of them changed after that version."""
+        """Change an image's attributes. With `base_version` or If-Match, refuse if any of them has changed since."""
         changes = (await self._context.body(request, UpdateBody)).given()
         command = {"op": "update_image", "image": reference(request), "set": {}, "unset": [], **changes}
         command.update(_base_version(request))
@@ -154,7 +154,10 @@ class Images:
         return await self._context.write(request, command)
 
     async def batch(self, request: web.Request) -> web.Response:
-        """{"results": [{"ok"} or {"error"}...]}, in order. With `atomic`, all operations are applied or none."""
+        """Apply a batch of operations, and respond with {"results": [{"ok"} or {"error"}, ...]} in the same order.
+
+        With `atomic`, all operations are applied or none.
+        """
         context = self._context
         caller = context.caller(request)
         body = await context.body(request, BatchBody)
@@ -171,7 +174,7 @@ class Images:
         return [_operation(operation, position, caller) for position, operation in enumerate(operations)]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"images": [image...], "next": the `marker` of the next page, or null}
+        """Respond with a page of images: {"images", "next": the `marker` for the following page, or null}.
 
         A page ends at its limit of rows or bytes. With filters that no index covers, it may be short, even empty,
         before the end.
@@ -202,12 +205,12 @@ class Images:
 
 @lru_cache(_SHOWN_MAX)
 def _shown(row: bytes, as_msgpack: bool) -> bytes:
-    """Return the answer with a row's image. It is found by the row's bytes, so it is never outdated."""
+    """Return the encoded response body for an image's row. The cache is keyed by the row's bytes, so is never stale."""
     return wire.encode({"image": unpack_image(row)}, as_msgpack=as_msgpack)
 
 
 def _filters(query: MultiMapping[str]) -> Document:
-    """Return the filters of a list as `listing.list_images` takes them. Raises BadRequest."""
+    """Parse the filters in a query string into arguments for `listing.list_images`. Raises BadRequest."""
     properties = {name[len(PROPERTY_PREFIX) :]: query[name] for name in query if name.startswith(PROPERTY_PREFIX)}
     others = {name: query[name] for name in query if not name.startswith(PROPERTY_PREFIX)}
     refuse_unknown(others, _LIST_PARAMETERS, ", and properties.NAME")
@@ -225,7 +228,7 @@ def _filters(query: MultiMapping[str]) -> Document:
 
 
 def _creation(fields: Document, caller: Caller, key: str | None) -> Document:
-    """Return the command for a create. The home zone of an image that a gateway creates is the gateway's zone."""
+    """Complete `fields` into a `create_image` command. The home zone defaults to the calling gateway's zone."""
     zone = caller.actor.get("zone")
     fields.setdefault("home_zone", zone)
     if "uuid" not in fields:
@@ -256,7 +259,7 @@ def _operation(operation: Any, position: int, caller: Caller) -> Document:
 
 
 def reference(request: web.Request) -> ImageRef:
-    """Return the image that path and query name, by number, UUID or both. Raises BadRequest."""
+    """Return the image reference in the request's path and query: number, UUID or both. Raises BadRequest."""
     if not request.rel_url.raw_query_string:
         return _name(request.match_info["image"])
     names = [
@@ -284,7 +287,7 @@ def _name(name: str) -> ImageRef:
 
 
 def _found(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
-    """Return the image. Raises ImageNotFound, ImageDeleted, BadRequest."""
+    """Return the image if it is live and matches `ref`; otherwise raise ImageNotFound, ImageDeleted or BadRequest."""
     if image is not None and "deleted" not in image and ref.items() <= image.items():
         return image
     named = " and ".join(f"{kind} {value}" for kind, value in ref.items())
@@ -310,7 +313,7 @@ def _base_version(request: web.Request) -> Document:
 
 
 def _order(text: str) -> tuple[str, bool]:
-    """Parse KEY, KEY:asc or KEY:desc. `listing` refuses unknown keys."""
+    """Parse a `sort` parameter (KEY, KEY:asc or KEY:desc) into (key, descending). `listing` refuses unknown keys."""
     key, _, direction = text.partition(":")
     if direction not in ("", "asc", "desc"):
         raise errors.BadRequest(f"sort={text[:60]!r}: use KEY, KEY:asc or KEY:desc")

@@ -1,4 +1,4 @@
-"""Taking over a Glance over HTTP: a zone's unfinished imports, and batches of the commands that change them."""
+"""The routes that import the images of an existing Glance into a zone, and list the unfinished imports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftreg.state.values import Invalid, identifier, uuid
 
 
 class ImportsBody(Body):
-    """`dry_run` is for `import_image` only."""
+    """The body of a batch of import operations. `dry_run` is allowed only with `import_image`."""
 
     operations: list[Any]
     dry_run: bool | None = None
@@ -33,7 +33,7 @@ class Imports(Handlers):
         return [web.get(path, self.unfinished, allow_head=False), web.post(path, self.batch)]
 
     async def unfinished(self, request: web.Request) -> web.Response:
-        """{"imports": [...], "next": the `after` of the next page, or null}"""
+        """Respond with a page of the zone's unfinished imports: {"imports", "next"}."""
         context = self._context
         zone = request.match_info["zone"]
         after = request.query.get("after")
@@ -49,7 +49,10 @@ class Imports(Handlers):
         return context.answer(request, {"imports": page, "next": after})
 
     async def batch(self, request: web.Request) -> web.Response:
-        """{"results": [{"ok"} or {"error"}...]}, in order. An invalid record holds up no other. May be repeated."""
+        """Apply a batch of import operations, and respond with {"results": [{"ok"} or {"error"}, ...]} in order.
+
+        An invalid record doesn't block the others. Safe to repeat.
+        """
         context = self._context
         own = {"zone": request.match_info["zone"], "actor": context.caller(request).actor}
         body = await context.body(request, ImportsBody)

@@ -13,7 +13,7 @@ from raftreg.protocol import wire
 
 
 class StateChecks(Protocol):
-    """What these routes need of the peer."""
+    """The peer's integrity checks, as the digest and scrub routes use them."""
 
     def report(self, wanted: int | None = None) -> Document: ...
 
@@ -35,9 +35,10 @@ class Integrity:
         ]
 
     async def digest(self, request: web.Request) -> web.Response:
-        """{"name", "applied", "version", "digests": {index: digest}, "scrub", "damage" ...}
+        """Respond with this peer's state digests, scrub progress and any corruption found.
 
-        `index` asks for the digest at that log index. An index that is not applied yet appears in `digests` later.
+        The body is {"name", "applied", "version", "digests": {index: digest}, "scrub", "damage", ...}. The parameter
+        `index` requests the digest at that log index. An index that is not applied yet appears in `digests` later.
         """
         wanted = number_parameter(request.query, "index", int)
         report = self._checks.report(wanted)
@@ -45,9 +46,10 @@ class Integrity:
         return self._context.answer(request, report)
 
     async def scrub(self, request: web.Request) -> web.Response:
-        """{"pass": number}: start to read all rows and archive files again.
+        """Start a scrub of all rows and archive files, and respond with {"pass": its number}.
 
-        It is done when `scrub.finished` of a digest has this number, and `archive.scrubbing` is false.
+        The scrub is done when the digest route reports this number as `scrub.finished`, and `archive.scrubbing` is
+        false.
         """
         number = self._checks.scrub()
         if number is None:

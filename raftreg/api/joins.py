@@ -1,4 +1,4 @@
-"""Invitations of new peers and gateways, sealed, which this peer keeps in memory (`raftreg.offline.joining`)."""
+"""The routes that hold encrypted invitations for new peers and gateways in memory (`raftreg.offline.joining`)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SEALED_BYTES_MAX = 32 << 10
 
 
 class JoinBody(Body):
-    """`sealed` is the invitation."""
+    """The body of a request that stores an invitation. `sealed` is the encrypted invitation."""
 
     sealed: str
 
@@ -32,7 +32,7 @@ class Joins:
         return [web.put(path, self.keep), web.get(path, self.fetch, allow_head=False)]
 
     async def keep(self, request: web.Request) -> web.Response:
-        """Keep an invitation for an hour, in this peer only. For operators."""
+        """Store the invitation of a new peer or gateway for an hour, only in this peer's memory. For operators."""
         body = await self._context.body(request, JoinBody)
         if len(body.sealed) > SEALED_BYTES_MAX:
             raise errors.TooLarge(f"an invitation has at most {SEALED_BYTES_MAX} characters")
@@ -40,7 +40,7 @@ class Joins:
         return self._context.answer(request, {"kept_s": KEPT_S})
 
     async def fetch(self, request: web.Request) -> web.Response:
-        """{"sealed"}. For the first machine that comes with the token."""
+        """Respond with the encrypted invitation, {"sealed"}. Only the first machine that presents the token gets it."""
         sealed = self._kept.take(request.match_info["join"], request.headers.get(HEADER_CLAIM))
         if sealed is None:
             raise errors.NotFound(

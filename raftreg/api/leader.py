@@ -10,7 +10,7 @@ from raftreg.protocol import wire
 
 
 class TransferBody(Body):
-    """`to` is the voter that takes over; by default the one with the longest log."""
+    """The body of a leadership transfer. `to` is the new leader; by default the voter with the longest log."""
 
     to: str | None = None
 
@@ -22,7 +22,7 @@ class Leader(Handlers):
         return [web.post(f"{wire.PREFIX}/leader/transfer", self.transfer)]
 
     async def transfer(self, request: web.Request) -> web.Response:
-        """{"from", "to", "took_s"} once the other voter leads. For operators."""
+        """Transfer leadership, and respond with {"from", "to", "took_s"} once the other voter leads. For operators."""
         context = self._context
         body = await context.body(request, TransferBody, optional=True)
         await context.leadership.known()

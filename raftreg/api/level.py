@@ -15,13 +15,13 @@ from raftreg.state import queries
 
 
 class RaiseBody(Body):
-    """`level` is by default the highest that any voter supports."""
+    """The body of a request to raise the feature level. `level` defaults to the highest that any voter supports."""
 
     level: int | None = None
 
 
 class Raising(Protocol):
-    """What this route needs of the peer."""
+    """The peer's service that decides to which feature level the registry may be raised."""
 
     def target(self, wanted: int | None) -> int: ...
 
@@ -37,7 +37,7 @@ class Level:
         return [web.post(f"{wire.PREFIX}/level/raise", self.raise_)]
 
     async def raise_(self, request: web.Request) -> web.Response:
-        """{"level": the one in force, "more"}. For operators.
+        """Raise the feature level, and respond with {"level": the level now in force, "more"}. For operators.
 
         A migration takes many commands, each of a bounded number of rows. `more` means that the deadline came before
         the last one: send the request again. It is safe to repeat, so it needs no idempotency key.

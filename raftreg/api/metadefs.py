@@ -13,12 +13,15 @@ from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.definitions import NAME_CHARS_MAX
 
-# A page of the largest ones has 3 MiB.
+# A page of the largest namespaces has 3 MiB.
 PAGE_ROWS_MAX = 50
 
 
 class MetadefBody(Body):
-    """`base_revision`: refuse the change unless the namespace was last changed at this revision; 0: if it exists."""
+    """The body of a request that creates or replaces a namespace of metadata definitions.
+
+    With `base_revision`, the namespace must have been last changed at that revision; 0 means that it must not exist.
+    """
 
     definition: dict[str, Any]
     base_revision: int | None = None
@@ -38,7 +41,7 @@ class Metadefs(Handlers):
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"metadefs": {namespace: metadef}, "next": the `after` of the next page, or null}"""
+        """Respond with a page of metadata definitions: {"metadefs": {namespace: metadef}, "next"}."""
         rows_max = min(self._context.page_rows(request), PAGE_ROWS_MAX)
         after = request.query.get("after")
         if after is not None:
@@ -49,7 +52,7 @@ class Metadefs(Handlers):
         return self._context.answer(request, {"metadefs": found, "next": following})
 
     async def show(self, request: web.Request) -> web.Response:
-        """{"metadef": metadef}"""
+        """Respond with one namespace of metadata definitions: {"metadef": metadef}."""
         name = _name(request)
         view = await self._context.view(request)
         metadef = queries.get_metadef(view, name)

@@ -30,7 +30,7 @@ STREAMS |= {f"POST {wire.PREFIX}/changes"}
 
 
 class PeerMetrics:
-    """One attribute per metric; names carry their unit."""
+    """The Prometheus registry of one peer, with its counters and histograms as attributes."""
 
     def __init__(self) -> None:
         registry = self.registry = process_registry("raftreg")
@@ -68,12 +68,12 @@ class PeerMetrics:
 
 
 def named(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:
-    """A metric for each name without the prefix, description and value."""
+    """Return a metric for each row of (name, description, value). The names get the prefix `raftreg_`."""
     return (reading(f"raftreg_{name}", text, value) for name, text, value in rows)
 
 
 def of_status(status: Document) -> Iterator[Metric]:
-    """The metrics of a peer's status document."""
+    """Yield the metrics derived from a peer's status document."""
     db = status["db"]
     yield from named(
         ("errors", "Entries in `errors` of this peer's status.", len(status["errors"])),
@@ -157,7 +157,7 @@ def _of_archive(archive: Document) -> Iterator[Metric]:
 
 
 def _of_backups(backup: Document | None) -> Iterator[Metric]:
-    """All values are NaN or 0 without a schedule."""
+    """Return the metrics of scheduled backups. Without a schedule, all values are NaN or 0."""
     last = backup and backup["last"]
     time_s, size, took_s = (last["created_us"] / 1e6, last["bytes"], last["seconds"]) if last else (None, None, None)
     is_failing = backup is not None and backup["trouble"] is not None
@@ -174,7 +174,7 @@ def _of_backups(backup: Document | None) -> Iterator[Metric]:
 
 
 def of_ids(ids: Document) -> Iterator[Metric]:
-    """How many image numbers remain, and for how long."""
+    """Yield the metrics of the ID allocator: the next number, how many remain, and how long they will last."""
     yield reading("raftreg_ids_next", "The next image number to be issued.", ids["next"])
     text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
     yield readings("raftreg_ids_remaining", text, "limit", ids["remaining"])
@@ -188,7 +188,7 @@ def of_ids(ids: Document) -> Iterator[Metric]:
 
 
 def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[Metric]:
-    """The metrics of `raftreg.peer.census`. They have no series before the first count has ended."""
+    """Yield the metrics of zone states and lost images. They have no series until `raftreg.peer.census` has run."""
     text = "Zones that send heartbeats (live), that don't (away), and that are retired."
     yield readings("raftreg_zones", text, "state", zones.by_state if zones else {})
     away = {zone: since_us / 1e6 for zone, since_us in zones.away_since_us.items()} if zones else {}
@@ -199,7 +199,9 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
 
 
 def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
-    """The metrics of `raftreg.peer.census.count_servers`. They have no series while servers are unknown."""
+    """Yield the metrics of servers' backups, from `raftreg.peer.census.count_servers`. Without `sums`, they are
+    empty.
+    """
     zones = sums["zones"] if sums else {}
     text = "Servers that need backups, by zone and state; zones after the first 100 by name are summed as (other)."
     by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
@@ -231,7 +233,7 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
 
 
 def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
-    """The metrics of `raftreg.peer.census.count_base_images`."""
+    """Yield the metrics of the distribution of base images, from `raftreg.peer.census.count_base_images`."""
     images, owed = (counted.report["images"], list(counted.report["owed"].items())) if counted else ([], [])
     complete = sum(image["complete"] for image in images)
     left_out = counted.report["left_out"] if counted else 0
@@ -252,7 +254,7 @@ def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
 
 
 def of_rules(report: Document) -> Iterator[Metric]:
-    """The metrics of `raftreg.state.replication.report`."""
+    """Yield the metrics of each replication rule, from `raftreg.state.replication.report`."""
     for name, field, text in (
         ("images", "images", "Images that this replication rule covers."),
         ("bytes", "bytes", "Size of the images that this rule covers."),

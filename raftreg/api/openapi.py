@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document of this API. It is written by hand; tests compare it with routes and answers."""
+"""The OpenAPI 3.1 document of this API. It is written by hand; tests compare it with routes and responses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ FILE = importlib.resources.files("raftreg.api") / "openapi.json"
 
 
 def document() -> Document:
-    """Return the document, decoded."""
+    """Read and decode the OpenAPI document."""
     decoded: Document = wire.from_json(FILE.read_bytes())
     return decoded
 
@@ -30,5 +30,5 @@ class OpenApi:
         return [web.get(f"{wire.PREFIX}/openapi.json", self.show, allow_head=False)]
 
     async def show(self, _request: web.Request) -> web.Response:
-        """The document, always in JSON."""
+        """Respond with the OpenAPI document, always in JSON."""
         return self._context.encoded(self._body, as_msgpack=False)

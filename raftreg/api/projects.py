@@ -1,4 +1,4 @@
-"""Projects over HTTP: what they own, and quotas."""
+"""The routes for the usage and quotas of projects."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ class Projects(Handlers):
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"projects": [project...], "next": the `after` of the next page, or null}"""
+        """Respond with a page of projects, each with its usage and quota: {"projects", "next"}."""
         rows_max = self._context.page_rows(request)
         view = await self._context.view(request)
         projects, following = queries.list_projects(view, request.query.get("after"), rows_max)
         return self._context.answer(request, {"projects": projects, "next": following})
 
     async def show(self, request: web.Request) -> web.Response:
-        """{"project": project}; all sums are 0 for a project that owns nothing."""
+        """Respond with a project's usage and quota: {"project"}. The usage is 0 for a project that owns nothing."""
         name = _name(request)
         view = await self._context.view(request)
         return self._context.answer(request, {"project": queries.get_project(view, name)})

@@ -1,7 +1,8 @@
-"""A follower or observer answers heartbeats from its own state, and sends the leader a summary of them.
+"""Lets a follower or observer respond to gateways' heartbeats, and pass them to the leader in batches (summaries).
 
-The answer has this peer's revision and staleness, so it proves no more than this peer knows. A peer that is cut off, or
-whose summaries don't arrive, refuses long before a lease ends; its gateways then go elsewhere.
+The response has this peer's revision and staleness, so it proves no more than this peer knows. A peer that is
+partitioned, or whose summaries don't arrive, refuses heartbeats long before a lease ends. Its gateways then switch to
+another peer.
 """
 
 from __future__ import annotations
@@ -27,11 +28,14 @@ logger = logging.getLogger(__name__)
 
 PATH = f"{wire.PREFIX}/heartbeats"
 SUMMARY_EVERY_S = 0.25
-"""A small part of the second after which the console calls a heartbeat late."""
+"""The interval between batches of heartbeats to the leader. It is well below the second that the console tolerates."""
 SUMMARY_ROWS_MAX = 400
-"""So many of the largest heartbeats fit into a request."""
+"""The maximum number of heartbeats in one batch. It fits into a request even if all have the largest size."""
 STALENESS_MAX_S = 1.0
-"""An election fits in, so that it moves no gateway. A large cloud adds its pause between heartbeats."""
+"""The maximum staleness at which a peer still relays heartbeats.
+
+It covers an election, so that no gateway switches peers then. In a large cloud, the heartbeat interval is added.
+"""
 _UNDELIVERED_LEASES_MAX = 0.25
 
 Level = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
@@ -52,7 +56,10 @@ class Summary(Body):
 
 
 class Relay:
-    """`tls` has this peer's own certificate. It holds at most one heartbeat for each registered gateway."""
+    """Responds to heartbeats at a follower or observer, and passes them to the leader in batches.
+
+    It buffers at most one heartbeat for each registered gateway. `tls` has this peer's own certificate.
+    """
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
         self._context = context
@@ -68,8 +75,11 @@ class Relay:
         context.leadership.on_change(self._end_attempt)
 
     def heartbeat(self, zone: str, gateway: str, level: int, report: ZoneReport | None) -> dict[str, Any]:
-        """Return the lease. Raises NoQuorum if this peer's state is too old, Unavailable if only another peer can renew
-        the lease, and what `LeaseKeeper.admit` raises."""
+        """Queue a gateway's heartbeat for the leader, and return the zone's lease.
+
+        Raises NoQuorum if this peer's state is too old, Unavailable if only another peer can renew the lease, and the
+        errors of `LeaseKeeper.admit`.
+        """
         context = self._context
         now = time.monotonic()
         staleness_s = context.reads.freshness()["staleness_s"]
@@ -91,7 +101,11 @@ class Relay:
         return lease | {"relay": "observer" if context.config.observer else "follower"}
 
     async def _send_all(self) -> None:
-        """A summary that fails is not repeated: the next heartbeats are newer, and refused ones are sent too."""
+        """Send the queued heartbeats to the leader at intervals, until none is left.
+
+        A failed batch is not retried. Newer heartbeats replace it, since they are queued even while this peer refuses
+        them for failed delivery.
+        """
         while self._pending:
             await asyncio.sleep(min(SUMMARY_EVERY_S, self._lease_s / 20))
             pending, self._pending, began = iter(self._pending.items()), {}, time.monotonic()
@@ -125,7 +139,7 @@ class Relay:
             self._attempt = None
 
     def _end_attempt(self) -> None:
-        """A former leader may never answer."""
+        """Abort the request in flight when the leader changes, since a former leader may never respond."""
         if self._attempt is not None and not self._attempt.expired():
             self._attempt.reschedule(0)
 

@@ -1,4 +1,4 @@
-"""Retiring a zone over HTTP, and the report of what that does. Both are for operators."""
+"""The routes that retire a zone, and preview the effect on its images. Both are for operators."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftreg.state.values import Invalid, identifier
 
 
 class RetirementBody(Body):
-    """`force`: even if the zone is live."""
+    """The body of a request to retire a zone. `new_home` takes over its images; `force` retires even a live zone."""
 
     new_home: str
     force: bool | None = None
@@ -28,7 +28,7 @@ class Retirement(Handlers):
         return [web.get(path, self.report, allow_head=False), web.post(path, self.step)]
 
     async def report(self, request: web.Request) -> web.Response:
-        """{"zone", "rehomed", "copies_removed", "lost", "next"} for a part of the images. It changes nothing."""
+        """Preview a zone's retirement for one page of images: {"zone", "rehomed", "copies_removed", "lost", "next"}."""
         query = request.query
         zone = request.match_info["zone"]
         refuse_unknown(query, ("new_home", "first", "consistency", "max_staleness"))
@@ -45,7 +45,10 @@ class Retirement(Handlers):
         return self._context.answer(request, report)
 
     async def step(self, request: web.Request) -> web.Response:
-        """{"zone", "more"}: one step. Send it again while `more` is true; it needs no idempotency key."""
+        """Apply one step of a zone's retirement, and respond with {"zone", "more"}.
+
+        The caller repeats the request while `more` is true. It needs no idempotency key.
+        """
         body = await self._context.body(request, RetirementBody)
         command = {"op": "retire_zone", "zone": request.match_info["zone"], **body.given()}
         return await self._context.write(request, command)

@@ -1,8 +1,8 @@
-"""What the holder of a certificate may do at the registry: one table for routes, one for commands.
+"""Authorization by the role in the caller's certificate, with one table for routes and one for commands.
 
-Every request and every command passes `check_route` and `check_command`. What is not in the tables is refused. Which
-image data a gateway may name is decided in apply (`raftreg.state.locations`), since a session carries its commands
-unread.
+Every request passes `check_route`, and every command `check_command`. Anything not in the tables is refused. The state
+machine decides which image data a gateway may refer to (`raftreg.state.locations`), since the API does not decode the
+commands inside a session's operations.
 """
 
 from __future__ import annotations
@@ -16,9 +16,13 @@ from raftreg.credentials.certificates import Subject
 from raftreg.protocol import wire
 
 Scope = Literal["yes", "own", "metadata"]
-"""`own`: only for its own gateway name and its own zone. `metadata`: only without locations of image data."""
+"""The extent of a role's right to a route or command.
+
+`yes`: unrestricted. `own`: only for the caller's own gateway name, zone or invitation. `metadata`: only without
+locations of image data.
+"""
 Rights = Mapping[str, Scope]
-"""The scope for each role that has the right."""
+"""The roles that may use a route or command, each with its scope."""
 
 _ALL: Rights = dict.fromkeys(("operator", "peer", "observer", "gateway", "client"), "yes")
 # Peers and observers hold the whole state on their disks.
@@ -29,10 +33,10 @@ _AUDITORS: Rights = {"operator": "yes", "client": "yes"}
 _JOINER: Rights = {"joiner": "own"}
 _WRITERS: Rights = {"operator": "yes", "gateway": "own", "client": "metadata"}
 _GATEWAY: Rights = {"operator": "yes", "gateway": "own"}
-# The authority's signature is the right. Gateways offer the revocations that a restore has lost.
+# The CA's signature authorizes a revocation. Gateways resend the revocations that a restore has lost.
 _SIGNED: Rights = {"operator": "yes", "gateway": "yes"}
 _INTERNAL: Rights = {}
-"""Only the leader itself proposes it."""
+"""The empty rights of a command that only the leader itself may propose."""
 
 _V1 = wire.PREFIX
 ROUTES: Mapping[str, Rights] = {
@@ -162,25 +166,30 @@ COMMANDS: Mapping[str, Rights] = {
 }
 
 UNKNOWN = "unknown"
-"""The route of a request for which there is none."""
+"""The route name of a request that matches no route."""
 FORWARDED = ("gateway", "client")
-"""Whose writes a peer forwards to the leader in their name. Operators are redirected to the leader, so that a peer's
-certificate can't speak for them."""
+"""The roles whose writes a peer forwards to the leader on their behalf.
+
+Operators are redirected instead, so that a peer's certificate can't be used to act as an operator.
+"""
 
 _OF_DATA = ("locations", "add_locations", "remove_locations")
 
 
 def check_route(subject: Subject, route: str, path: Mapping[str, str]) -> None:
-    """Raise Forbidden unless the subject may use the route, given as "METHOD /path/{name}", with these names."""
+    """Check that the subject may use a route, and raise Forbidden if not.
+
+    `route` has the form "METHOD /path/{name}", and `path` has the values of its placeholders.
+    """
     if route == UNKNOWN:
-        return  # it is answered with 404 or 405
+        return  # the response will be 404 or 405
     scope = _scope(subject, ROUTES.get(route.replace("HEAD ", "GET ", 1), _INTERNAL), "this request")
     if scope == "own":
         _check_own(subject, path)
 
 
 def check_command(subject: Subject, command: Mapping[str, Any]) -> None:
-    """Raise Forbidden unless the subject may propose the command, and each command in it."""
+    """Check that the subject may propose the command and any nested commands, and raise Forbidden if not."""
     scope = _scope(subject, COMMANDS.get(str(command.get("op")), _INTERNAL), f"{command.get('op')}"[:60])
     if scope == "own":
         _check_own(subject, command)
@@ -206,7 +215,7 @@ def _scope(subject: Subject, rights: Rights, what: str) -> Scope:
 
 
 def _check_own(subject: Subject, named: Mapping[str, Any]) -> None:
-    """Check the names of gateways, zones and invitations against the certificate."""
+    """Check that any gateway, zone or invitation in `named` is the subject's own, and raise Forbidden if not."""
     if named.get("join") not in (None, subject.name):
         raise errors.Forbidden("this token is for another invitation")
     if named.get("gateway") not in (None, subject.name):
@@ -219,7 +228,7 @@ def _check_own(subject: Subject, named: Mapping[str, Any]) -> None:
 
 
 def table() -> str:
-    """Return both tables in Markdown, as SECURITY.md has them: a line for all that have the same rights."""
+    """Return the rights to routes and commands as the Markdown table of SECURITY.md. Equal rights share a row."""
     roles = (*_ALL, "joiner")
     lines = [f"| routes below `{_V1}`, and commands | {' | '.join(roles)} |", f"|---{'|---' * len(roles)}|"]
     together: dict[tuple[str, ...], list[str]] = {}

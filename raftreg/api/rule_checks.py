@@ -1,4 +1,4 @@
-"""What the leader checks before it proposes a rule.
+"""The checks that the leader runs before it proposes a replication rule.
 
 The stores of a zone are known from its heartbeats only. They are not in the state, so apply can't check them.
 """
@@ -18,7 +18,10 @@ _NAMED_MAX = 10
 
 
 def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
-    """Return warnings about the rule's store. If `refuse`, raise Conflict for a target that is known to lack it."""
+    """Return warnings about target zones that lack, or may lack, the data store that the rule names.
+
+    With `refuse`, raises Conflict if a target is known to lack the store.
+    """
     if "store" not in rule:
         return []
     store = rule["store"]
@@ -56,7 +59,10 @@ def _first(items: list[str], separator: str) -> str:
 
 
 def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
-    """Return the zones that the rule copies to. Without `to_zones`, these follow the home zones in order of names."""
+    """Return the zones that the rule copies to.
+
+    Without `to_zones`, these are the successors of each home zone in the ring of zones sorted by name.
+    """
     if "to_zones" in rule:
         return [name for name in rule["to_zones"] if name in zones and "retired" not in zones[name]]
     ring = sorted(name for name, zone in zones.items() if any(one["endpoint"] for one in zone["gateways"].values()))
@@ -68,8 +74,10 @@ def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
 
 
 def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[str]:
-    """Return a warning for each retired zone. Raises what apply would: for an unknown zone, and if `refuse` for a
-    retired target."""
+    """Return a warning for each retired zone that the rule names.
+
+    Like the state machine, raises NotFound for an unknown zone and, with `refuse`, ZoneRetired for a retired target.
+    """
     warnings = []
     targets = rule.get("to_zones", [])
     for name in dict.fromkeys((*rule.get("from_zones", ()), *targets)):
@@ -85,7 +93,7 @@ def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[
 
 
 def check_room(rules: Mapping[str, Rule], name: str) -> None:
-    """Raises what apply would for one rule too many."""
+    """Check that storing the rule `name` stays within `RULES_MAX`. Raises StorageFull, as the state machine would."""
     if name not in rules and len(rules) >= RULES_MAX:
         message = f"there are {RULES_MAX} rules, which is the most: merge or delete some"
         raise errors.StorageFull(message, code="too_many_rules")

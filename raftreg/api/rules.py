@@ -1,4 +1,4 @@
-"""Replication rules over HTTP, and the images that lack their copies."""
+"""The routes that manage replication rules, and list the images that still lack a required copy."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ class Rules(Handlers):
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"rules": {name: the rule with its sums}, "applying"}"""
+        """Respond with all replication rules and the totals of their images: {"rules": {name: rule}, "applying"}."""
         context = self._context
         return context.answer(request, replication.report(await context.view(request), context.now_us()))
 
     async def missing(self, request: web.Request) -> web.Response:
-        """{"images", "next": the `after` of the next page, or null}"""
+        """Respond with a page of the images that lack a copy required by the rule: {"images", "next"}."""
         context = self._context
         name = request.match_info["rule"]
         after = request.query.get("after", "")
@@ -55,7 +55,9 @@ class Rules(Handlers):
         return context.answer(request, {"images": images, "next": last and last.hex()})
 
     async def replace(self, request: web.Request) -> web.Response:
-        """Create or replace the rule. Repeating it changes nothing. The answer has `warnings`."""
+        """Create or replace a replication rule, or only check it with `dry_run`. Idempotent. The response has
+        `warnings`.
+        """
         context = self._context
         name = request.match_info["rule"]
         body = await context.body(request, RuleBody)
@@ -84,5 +86,5 @@ class Rules(Handlers):
         return context.answer(request, {**done, "warnings": warnings})
 
     async def delete(self, request: web.Request) -> web.Response:
-        """Delete the rule; its copies stay. Repeating it changes nothing."""
+        """Delete a replication rule. The copies made under it remain. Idempotent."""
         return await self._context.write(request, {"op": "set_rule", "name": request.match_info["rule"], "rule": None})

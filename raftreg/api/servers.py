@@ -1,4 +1,4 @@
-"""The report by server over HTTP, and what zones and operators contribute to it."""
+"""The routes that report on the backups of Nova servers, and that receive the zones' input for this report."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 from raftreg.state.tables import View
 
-# A report reads all zones in one piece, and Raft must get its turns between reports.
+# The pause after a report, as a multiple of its CPU time. A report reads all zones without yielding to the event loop,
+# and Raft must run between reports.
 _REST_TIMES = 3
 _OF_READS = ("project", "consistency", "max_staleness")
 
@@ -51,7 +52,7 @@ class PlacesBody(Body):
 
 
 class Servers(Handlers):
-    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts, drills, findings and places."""
+    """Handlers of /registry/v1/servers and forgotten-servers, and of a zone's routes for backups and their copies."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -81,7 +82,7 @@ class Servers(Handlers):
         return view
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"servers", "sums" of all that are selected, "next": the `after` of the next page, or null}"""
+        """Respond with a page of the report on servers: {"servers", "sums": totals of all that match, "next"}."""
         context = self._context
         query = request.query
         refuse_unknown(query, ("zone", "state", "only_in", "after", "limit", *_OF_READS))
@@ -112,7 +113,7 @@ class Servers(Handlers):
         return {"servers": servers, "sums": report.sums(), "next": last and last.hex()}
 
     async def show(self, request: web.Request) -> web.Response:
-        """{"servers": those with this ID, each with its backups}"""
+        """Respond with the servers that have the requested ID, each with its backups: {"servers"}."""
         context = self._context
         server = request.match_info["server"]
         refuse_unknown(request.query, _OF_READS)
@@ -126,20 +127,20 @@ class Servers(Handlers):
         return context.answer(request, {"servers": found})
 
     async def forget(self, request: web.Request) -> web.Response:
-        """{"forgotten": how many of the servers were known}. May be repeated."""
+        """Remove servers from the report, and respond with {"forgotten": how many were known}. Safe to repeat."""
         body = await self._context.body(request, ServersBody)
         runs = {} if body.runs_of is None else {"runs_of": body.runs_of}
         return await self._context.write(request, {"op": "forget_servers", "servers": body.servers, **runs})
 
     async def report(self, request: web.Request) -> web.Response:
-        """{"changed": whether a finding was new}. May be repeated."""
+        """Store the results of a zone's backup run for each server, and respond with {"changed"}. Safe to repeat."""
         body = await self._context.body(request, FindingsBody)
         command = {"op": "report_servers", "zone": request.match_info["zone"], "findings": body.findings}
         run = {} if body.last_run is None else {"last_run": body.last_run}
         return await self._context.write(request, {**command, **run})
 
     async def kept(self, request: web.Request) -> web.Response:
-        """{"images": deleted ones of which the zone keeps a copy by rule, "next"}"""
+        """Respond with a page of the deleted images of which the zone holds a retained copy: {"images", "next"}."""
         context = self._context
         after = number_parameter(request.query, "after") or 0
         rows_max = context.page_rows(request)
@@ -148,7 +149,10 @@ class Servers(Handlers):
         return context.answer(request, {"images": images, "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:
-        """{"changed"}. Every gateway sends it when it connects, so the same doubts cost no command."""
+        """Store a zone's health report on its copies, and respond with {"changed"}.
+
+        Every gateway sends the report when it connects, so an unchanged report is not proposed.
+        """
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, DoubtsBody)
@@ -159,14 +163,17 @@ class Servers(Handlers):
         return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified})
 
     async def record_drill(self, request: web.Request) -> web.Response:
-        """{"server": the ID of the backup's server}. May be repeated."""
+        """Record the result of a restore drill, and respond with {"server": the backup's server ID}. Safe to repeat."""
         body = await self._context.body(request, DrillBody)
         drill = {"zone": request.match_info["zone"], "backup": body.backup, "failure": body.failure}
         return await self._context.write(request, {"op": "record_drill", **drill})
 
     async def set_places(self, request: web.Request) -> web.Response:
-        """{"zones": the places of this zone, of all that share one, and of the `others`}. Gateways repeat
-        it regularly, so the same places cost no command."""
+        """Store the IDs of the storage behind a zone's data stores, which reveal when zones share storage.
+
+        Responds with {"zones"}: the IDs for this zone, for all zones that share storage, and for the zones in `others`.
+        Gateways repeat the request regularly, so unchanged IDs are not proposed.
+        """
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, PlacesBody)

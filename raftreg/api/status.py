@@ -14,14 +14,14 @@ from raftreg.protocol import wire
 
 
 class Status:
-    """Handlers of /healthcheck, /livez, /readyz, /metrics and /registry/v1/status. `checks` are those of /readyz."""
+    """Handlers of /healthcheck, /livez, /readyz, /metrics and /registry/v1/status. /readyz runs the `checks`."""
 
     def __init__(self, context: Context, checks: Mapping[str, Check]) -> None:
         self._context = context
         self._checks = {"shutdown": failing_if(lambda: context.stopping, "this peer is stopping"), **checks}
 
     def monitoring_routes(self) -> list[web.RouteDef]:
-        """The routes that `monitoring.listen` has too."""
+        """Return the probe and metrics routes, which are also served at the address `monitoring.listen`."""
         return [*probe_routes(self._checks), web.get("/metrics", self.metrics, allow_head=False)]
 
     def routes(self) -> list[web.RouteDef]:
@@ -32,7 +32,10 @@ class Status:
         ]
 
     async def health(self, request: web.Request) -> web.Response:
-        """{"serves": the best consistency of reads here, "leader"}; 503 while this peer stops or catches up."""
+        """Respond with the strongest read consistency that this peer can serve: {"serves", "leader"}.
+
+        The status is 503 while this peer is stopping, or is recovering without a leader.
+        """
         if self._context.stopping:
             raise errors.Unavailable("this peer is stopping; ask another one", serves="nothing")
         freshness = self._context.reads.freshness()
@@ -47,11 +50,11 @@ class Status:
         return self._context.answer(request, {"serves": "stale", "leader": leader})
 
     async def metrics(self, _request: web.Request) -> web.Response:
-        """Metrics in the Prometheus text format."""
+        """Respond with the metrics in the Prometheus text format."""
         return web.Response(body=self._context.metrics.render(), headers={"Content-Type": CONTENT_TYPE})
 
     async def status(self, request: web.Request) -> web.Response:
-        """What this peer knows about the cluster and itself."""
+        """Respond with this peer's status document, which describes the cluster and the peer itself."""
         context = self._context
         body = {
             "cluster_id": context.cluster_id,

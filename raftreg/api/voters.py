@@ -1,4 +1,4 @@
-"""The voters over HTTP, and how an operator changes them while the registry runs."""
+"""The routes that list the voters, and change the cluster's membership at runtime."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _KEYS_MAX = 1024
 
 
 class AddBody(Body):
-    """`raft` is HOST:PORT for other peers, `api` the URL for clients."""
+    """The body of a request to add a peer. `raft` is its HOST:PORT for other peers, and `api` its URL for clients."""
 
     name: str
     raft: str
@@ -27,14 +27,14 @@ class AddBody(Body):
 
 
 class MoveBody(Body):
-    """The new addresses, as in AddBody."""
+    """The body of a request to change a voter's addresses. The fields are as in `AddBody`."""
 
     raft: str
     api: str
 
 
 class Changes(Protocol):
-    """What these routes need of the peer."""
+    """The peer's service that lists and changes the cluster's membership, as the voter routes use it."""
 
     def members(self) -> Mapping[str, Any]: ...
 
@@ -69,18 +69,21 @@ class Voters:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"voters": {name: {"votes", "raft", "api", "connected", "behind"}}, "removed": [name]}, with learners."""
+        """Respond with the voters and learners, and the names of removed peers.
+
+        The body is {"voters": {name: {"votes", "raft", "api", "connected", "behind"}}, "removed": [name]}.
+        """
         return self._context.answer(request, {"voters": self._changes.members(), "removed": self._changes.removed()})
 
     async def add(self, request: web.Request) -> web.Response:
-        """Add a learner, which gets the log and doesn't vote yet; {"incarnation", "voters"}. For operators."""
+        """Add a learner, which gets the log but doesn't vote; respond with {"incarnation", "voters"}. For operators."""
         body = await self._context.body(request, AddBody)
         await self._once(request, self._changes.add, body.name, body.raft, body.api)
         answer = {"incarnation": self._changes.incarnation(body.name), "voters": self._changes.members()}
         return self._context.answer(request, answer)
 
     async def promote(self, request: web.Request) -> web.Response:
-        """Make a learner that has caught up a voter. For operators."""
+        """Promote a learner that has caught up to a voter. For operators."""
         return await self._changed(request, self._changes.promote)
 
     async def move(self, request: web.Request) -> web.Response:
@@ -99,10 +102,11 @@ class Voters:
         return await self.list(request)
 
     async def _once(self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str) -> None:
-        """Make a change, unless this peer has made it under the same idempotency key: that would undo later changes.
+        """Apply a membership change, unless this peer has already applied it under the same idempotency key.
 
-        Changes of the voters are no commands, so their keys are in memory only. A delayed request still finds its key,
-        since no peer forwards it. The key's age is not checked: voters must be replaceable while clocks are wrong.
+        A repetition could undo later changes. Membership changes are not commands, so their keys are only in memory. A
+        delayed request still finds its key, since no peer forwards it. The key's age is not checked: voters must be
+        replaceable while clocks are wrong.
         """
         await self._context.leadership.known()
         key = request.headers.get(wire.HEADER_KEY)

@@ -26,7 +26,7 @@ class ZoneBody(Body):
 
 
 class GatewayBody(Body):
-    """`endpoint` is where the gateways of other zones reach this one."""
+    """The body that registers a gateway. `endpoint` is the URL at which the gateways of other zones reach it."""
 
     endpoint: str | None = None
 
@@ -36,7 +36,7 @@ class IdsBody(Body):
 
 
 class BlockBody(Body):
-    """`token` is the session's fencing token."""
+    """The body of a request for an ID block of `size` numbers. `token` is the session's fencing token."""
 
     gateway: str
     session: str
@@ -45,7 +45,7 @@ class BlockBody(Body):
 
 
 class SealBody(Body):
-    """`session` is by default the one in force."""
+    """The body of a request to seal a session's ID blocks. `session` defaults to the gateway's current session."""
 
     gateway: str
     session: str | None = None
@@ -71,7 +71,7 @@ class OperationBody(Body):
 
 
 class OperationsBody(Body):
-    """`gateway` is by default the caller."""
+    """The body that carries a batch of a session's operations. `gateway` defaults to the caller."""
 
     operations: list[OperationBody]
     gateway: str | None = None
@@ -103,7 +103,7 @@ class Zones:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """{"zones": {name: zone}, "next": the `after` of the next page, or null}"""
+        """Respond with a page of the registered zones: {"zones": {name: zone}, "next"}."""
         rows_max = self._context.page_rows(request)
         after = request.query.get("after")
         if after is not None and len(after) > IDENTIFIER_CHARS_MAX:
@@ -113,8 +113,11 @@ class Zones:
         return self._context.answer(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
 
     async def directory(self, request: web.Request) -> web.Response:
-        """{"digest", "directory"}: the gateways of all zones, encoded once for all callers; null if `known` is that
-        digest. It has the epoch, since a restore takes versions back."""
+        """Respond with the gateways of all zones, encoded once for all callers: {"digest", "directory"}.
+
+        `directory` is null if the parameter `known` equals the digest. The digest includes the epoch, since a restore
+        rolls versions back.
+        """
         context = self._context
         await context.view(request)
         digest = f"{context.epoch}.{context.leases.zones.digest()}"
@@ -122,7 +125,7 @@ class Zones:
         return context.answer(request, {"digest": digest, "directory": directory})
 
     async def show(self, request: web.Request) -> web.Response:
-        """{"zone": zone}"""
+        """Respond with one registered zone: {"zone": zone}."""
         name = request.match_info["zone"]
         view = await self._context.view(request)
         zone = queries.get_zone(view, name) if len(name) <= IDENTIFIER_CHARS_MAX else None
@@ -148,7 +151,7 @@ class Zones:
         return await context.write(request, command)
 
     async def allocate(self, request: web.Request) -> web.Response:
-        """{"first", "last"}: image numbers that are issued to this caller only."""
+        """Allocate consecutive image numbers for the caller's exclusive use, and respond with {"first", "last"}."""
         context = self._context
         count = (await context.body(request, IdsBody)).count
         if not 0 < count <= context.limits.id_count_max:
@@ -156,7 +159,7 @@ class Zones:
         return await context.write(request, {"op": "allocate_ids", "count": count}, 201)
 
     async def blocks(self, request: web.Request) -> web.Response:
-        """{"blocks": [block...], "next": the `after` of the next page, or null}, by number. For operators.
+        """Respond with a page of ID blocks, ordered by number: {"blocks", "next"}. For operators.
 
         With `gateway`, a page may be short, even empty, before the end.
         """
@@ -168,11 +171,13 @@ class Zones:
         return context.answer(request, {"blocks": page, "next": following})
 
     async def grant(self, request: web.Request) -> web.Response:
-        """{"first", "last", "token"}: an ID block for a session of a gateway."""
+        """Grant an ID block to a gateway's session, and respond with {"first", "last", "token"}."""
         return await self._for_gateway(request, "grant_block", BlockBody, 201)
 
     async def seal(self, request: web.Request) -> web.Response:
-        """{"sealed": how many live blocks the session had}. No more images get numbers from them."""
+        """Seal a session's live ID blocks, so that no more images get numbers from them; respond with {"sealed":
+        count}.
+        """
         return await self._for_gateway(request, "seal_blocks", SealBody, 200)
 
     async def _for_gateway(
@@ -182,7 +187,7 @@ class Zones:
         return await self._context.write(request, {"op": op, **body.given()}, status)
 
     async def sessions(self, request: web.Request) -> web.Response:
-        """{"sessions": {uuid: session}, "next": the `after` of the next page, or null}, fenced ones included.
+        """Respond with a page of gateway sessions, including fenced ones: {"sessions": {uuid: session}, "next"}.
 
         For operators.
         """
@@ -196,7 +201,7 @@ class Zones:
         return self._context.answer(request, {"sessions": found, "next": following})
 
     async def session(self, request: web.Request) -> web.Response:
-        """{"session": session}. For operators."""
+        """Respond with one gateway session: {"session": session}. For operators."""
         name = request.match_info["session"]
         view = await self._context.view(request)
         session = queries.get_session(view, name.lower()) if _UUID.fullmatch(name) else None
@@ -205,7 +210,7 @@ class Zones:
         return self._context.answer(request, {"session": session})
 
     async def open_session(self, request: web.Request) -> web.Response:
-        """Open a session, or return how far a known one got. A new session fences the gateway's older one."""
+        """Open a gateway's session, or return a known session's progress. A new session fences the previous one."""
         context = self._context
         caller = context.caller(request)
         body = await context.body(request, SessionBody)
@@ -216,7 +221,7 @@ class Zones:
         epoch = (body.epoch or 0, body.epoch_began or 0)
         view = await context.view(request)
         if named and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
-            # The gateway's store was rolled back, or this is a delayed copy of its request, which must change nothing.
+            # The gateway's database was rolled back, or this is a delayed duplicate, which must change nothing.
             raise errors.SessionDiverged(f"the session has gone beyond operation {body.highest_sequence}")
         if named and queries.lacks_writes(view, body.gateway, body.session.lower(), epoch, body.acked_sequence):
             raise errors.WritesLost(
@@ -225,7 +230,10 @@ class Zones:
         return await context.write(request, command)
 
     async def operate(self, request: web.Request) -> web.Response:
-        """{"results": [...]}, one for each operation: {"ok": {"sequence", "result"}} or the session's refusal."""
+        """Apply a batch of a session's operations (a gateway's pending writes) in order.
+
+        Responds with {"results"}, which has for each operation {"ok": {"sequence", "result"}} or the session's refusal.
+        """
         context = self._context
         caller = context.caller(request)
         body = await context.body(request, OperationsBody)

@@ -1,4 +1,4 @@
-"""The bodies of the client's requests and responses: their compression, and their count in bytes."""
+"""Reads and decompresses the bodies of the client's responses, and counts the bytes transferred."""
 
 from dataclasses import dataclass
 
@@ -8,12 +8,12 @@ from raftreg.wan import compression
 from raftreg.wan.connector import RequestTimeout
 
 UNPACKED_MAX_BYTES = 64 << 20
-"""The bound of a compressed response or feed message. Peers compress only much smaller ones."""
+"""The maximum size of a response or feed message after decompression. Peers compress only much smaller data."""
 
 
 @dataclass(slots=True)
 class Traffic:
-    """The bytes of all bodies, as they have crossed the link."""
+    """The number of body bytes that a client has sent and received, measured in their compressed form."""
 
     sent_bytes: int = 0
     received_bytes: int = 0
@@ -31,7 +31,7 @@ async def read_body(response: aiohttp.ClientResponse, timeout: RequestTimeout, t
 
 
 def unpack(data: bytes) -> bytes:
-    """Decompress what a peer has sent. Invalid data raise the error of a broken connection."""
+    """Decompress data from a peer. Invalid data raise ClientPayloadError, as a broken connection does."""
     try:
         return compression.decompress(data, UNPACKED_MAX_BYTES)
     except ValueError as error:

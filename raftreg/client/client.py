@@ -1,7 +1,7 @@
 """The client of the registry API. It chooses endpoints, fails over, and retries requests that are safe to repeat.
 
 Endpoints are voters and observers. Writes and linearizable reads go to the leader. Other reads, bootstraps and the
-changefeed go to the nearest endpoint that answers.
+changefeed go to the nearest endpoint that responds.
 
 Writes get an idempotency key if the caller gives none, so they are safe to repeat (`raftreg.client.requests`).
 
@@ -50,15 +50,16 @@ def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls
 class Client(
     ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ServerRequests, DistributionRequests, ClusterRequests
 ):
-    """The client of one registry. Use one per process, in one event loop. Options are those of `Requests`."""
+    """The asyncio client of one registry. Use one per process, in one event loop. `Requests` describes the options."""
 
     @classmethod
     def from_config(
         cls, config: Path | str | None = None, *, endpoints: Urls = (), tls: Path | str | None = None, **options: Any
     ) -> Self:
-        """Create a client as the commands of `raftreg` do. Raises `raftreg.config.ConfigError`.
+        """Create a client from a configuration or a certificate directory. Raises `raftreg.config.ConfigError`.
 
-        `tls` is a directory with ca.pem, cert.pem and key.pem. `config` has the defaults for it and for `endpoints`:
-        it is the directory that `raftreg init` wrote, or a peer's configuration, and by default $RAFTREG_CONFIG.
+        The arguments work like the options of the `raftreg` command. `tls` is a directory with ca.pem, cert.pem and
+        key.pem. `config` supplies the defaults for `tls` and `endpoints`: it is the directory that `raftreg init`
+        wrote, or a peer's configuration, and by default $RAFTREG_CONFIG.
         """
         return cls(**client_options(config, endpoints, tls) | options)

@@ -21,22 +21,22 @@ from raftreg.state.schema import (
 from raftreg.wan.connector import address_of
 from raftreg.wan.resolver import shared_resolver
 
-# A stolen peer that responds slowly delays the lists of the others for this long. The longest list takes nearly as long
-# on the slowest link.
+# Deadline for one peer's revocation list, and thus the longest delay that a compromised, slow peer can cause. The
+# longest list needs nearly this time on the slowest link.
 _REVOCATIONS_MAX_S = 30.0
 
 
 class ClusterRequests(Requests):
-    """The methods of `Client` for the cluster."""
+    """The methods of `Client` that inspect and administer the registry's cluster."""
 
     async def status(self) -> Document:
-        """Return what one peer knows about the cluster and itself."""
+        """Return the status document of one peer, which describes the cluster and that peer."""
         return aliases.complete_status(await self.request("GET", "status"))
 
     async def peer_status(
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
     ) -> dict[str, Document | errors.RegistryError]:
-        """Return the status of every endpoint by URL, or its error. `also` are further URLs to ask."""
+        """Return the status document or the error of each endpoint, by URL. `also` lists further URLs to query."""
         answers = await self.each("GET", "status", deadline_s=deadline_s, also=also)
         return {url: aliases.complete_status(one) if isinstance(one, dict) else one for url, one in answers.items()}
 
@@ -70,14 +70,14 @@ class ClusterRequests(Requests):
 
         answers: dict[str, Document | errors.RegistryError] = {}
         more = [Endpoint(url) for url in also]
-        # An answer may name voters that are new, and others that are none any more.
+        # A response may add voters to the endpoints, or remove some.
         while new := [endpoint for endpoint in (*self.endpoints, *more) if endpoint.url not in answers]:
             found = await asyncio.gather(*(ask(endpoint) for endpoint in new))
             answers |= {endpoint.url: answer for endpoint, answer in zip(new, found, strict=True)}
         expected = [*self.endpoints.voters(), *more]
         asked = [*self.endpoints, *more]
         silent = [one for one in asked if isinstance(answers[one.url], errors.Indefinite)]
-        # A peer may have several URLs: the first that answers counts, or the one that the registry named last.
+        # A peer may have several URLs. Report the first that responds, or else the last that the registry named.
         chosen = {one.name or one.url: one for one in (*silent, *(one for one in asked[::-1] if one not in silent))}
         return {
             one.url: answers[one.url]
@@ -106,7 +106,7 @@ class ClusterRequests(Requests):
     async def raise_level(self, to: int | None = None) -> int:
         """Raise the feature level, by default to the highest that voters support; return the level in force.
 
-        Raises LevelHeldBack if a member does not support it. For operators.
+        Raises LevelHeldBack if a peer or gateway does not support that level. For operators.
         """
         while True:
             # One request does as much as its deadline permits; the next one continues.
@@ -119,7 +119,7 @@ class ClusterRequests(Requests):
         return str((await self.request("POST", "renewal", safe=True)).get("certificate")).encode()
 
     async def revoke(self, revocation: Revocation) -> CertificatesRevoked:
-        """Have certificates refused from now on, and fence the session of their gateway."""
+        """Revoke the certificates that `revocation` covers. If they belong to a gateway, its session is fenced."""
         answer = await self.request("POST", "revocations", body=msgspec.structs.asdict(revocation), key=new_key())
         return cast(CertificatesRevoked, answer)
 
@@ -128,11 +128,11 @@ class ClusterRequests(Requests):
         return msgspec.convert((await self.request("GET", "revocations"))["revocations"], list[Revocation])
 
     async def revocations_of_all(self, deadline_s: float, *, spare_leader: bool = False) -> list[Revocation] | None:
-        """Return the revocations that any endpoint has, also without a majority; None if none responds.
+        """Return the union of the revocation lists of all endpoints, or None if none responds. This needs no quorum.
 
-        A stolen peer can name other voters, or take their names. So the configured endpoints are always asked, and no
-        response changes which others count. With `spare_leader`, two other configured endpoints with a current state
-        respond instead of the leader: at least one of them is not stolen.
+        A compromised peer can report false voters, or use their names. So the configured endpoints are always queried,
+        and no response changes which others count. With `spare_leader`, the leader is skipped if two other configured
+        endpoints respond with a current state: at least one of the two is not compromised.
         """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
         lists: list[list[Revocation]] = []
@@ -166,13 +166,15 @@ class ClusterRequests(Requests):
         return names
 
     async def add_voter(self, name: str, raft: str, api: str) -> int:
-        """Add a peer that gets the log and doesn't vote yet; return its incarnation. For operators."""
+        """Add a peer as a learner, which receives the log but doesn't vote yet; return its incarnation. For
+        operators.
+        """
         body = {"name": name, "raft": raft, "api": api}
         answer = await self.request("POST", "voters", body=body, key=new_key())
         return int(answer["incarnation"])
 
     async def promote_voter(self, name: str) -> None:
-        """Make such a peer a voter. Raises Unavailable until it has caught up. For operators."""
+        """Promote a learner to a voter. Raises Unavailable until it has caught up. For operators."""
         await self.request("POST", f"{path_of('voters', name)}/promote", key=new_key())
 
     async def move_voter(self, name: str, raft: str, api: str) -> None:

@@ -17,14 +17,14 @@ CONFIG_VARIABLE = "RAFTREG_CONFIG"
 CLIENTS = "clients"
 OPERATOR = "operator"
 LEARNT = "registry-endpoints.json"
-"""The file beside a configuration that keeps what the registry has reported of its voters."""
+"""The name of the file, beside a configuration, that stores the voters' addresses as reported by the registry."""
 _WITHOUT_CONFIG = "give both a peer's URL and a certificate directory (--endpoint, --tls; in Python endpoints=, tls=)"
 
 Urls = Sequence[str] | Mapping[str, str]
 
 
 def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | None) -> dict[str, Any]:
-    """Return the arguments of `Client` for those of `Client.from_config`. Raises ConfigError."""
+    """Translate the arguments of `Client.from_config` into keyword arguments for `Client`. Raises ConfigError."""
     endpoints = full_urls(endpoints)
     files: PemFiles | None = None if tls is None else tls_directory(_certificates_in(Path(tls).expanduser()))
     learnt = None
@@ -42,7 +42,7 @@ def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | N
 
 
 def tls_directory(directory: Path) -> TlsFiles:
-    """Return the files of a certificate directory."""
+    """Return the paths of ca.pem, cert.pem and key.pem in a certificate directory."""
     return TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
 
 
@@ -53,7 +53,7 @@ def operator_files(directory: Path) -> TlsFiles | None:
 
 
 def _certificates_in(directory: Path) -> Path:
-    """A client's directory is accepted in place of the `tls` in it."""
+    """Return the directory that holds the PEM files: `directory` itself, or else its subdirectory `tls`."""
     return directory / "tls" if not (directory / "cert.pem").exists() and (directory / "tls").is_dir() else directory
 
 
@@ -69,7 +69,10 @@ def _needs_tls(endpoints: Urls) -> bool:
 
 
 def _any_peer(path: Path) -> Path:
-    """Return a peer's configuration: in a cluster's directory the first one, since all list the same peers."""
+    """Return the path of a peer's configuration at or below `path`. Raises ConfigError if there is none.
+
+    In a cluster's directory the first configuration is used, since all list the same peers.
+    """
     if path.is_file() or (path / config.FILE_NAME).is_file():
         return path
     if below := config.files_below(path):

@@ -1,4 +1,4 @@
-"""Requests about what is defined for the whole cloud: quotas, replication rules and metadata definitions."""
+"""The client's requests for cloud-wide definitions: quotas, replication rules and metadata definitions."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from raftreg.state.schema import (
 
 
 class ProjectPage(TypedDict):
-    """`next` is the `after` of the next page, or None at the end."""
+    """One page of projects. Pass `next` as `after` to get the following page; it is None on the last page."""
 
     projects: list[Project]
     next: str | None
 
 
 class DefinitionRequests(Requests):
-    """The methods of `Client` for projects, rules and namespaces."""
+    """The methods of `Client` for projects, replication rules and metadata definitions."""
 
     async def projects(self, *, after: str | None = None, limit: int | None = None) -> ProjectPage:
         """Return a page of projects that own images or have a quota."""
         return cast(ProjectPage, await self.request("GET", "projects", params={"after": after, "limit": limit}))
 
     async def project(self, project: str) -> Project:
-        """Return what a project owns, and its quota."""
+        """Return a project's usage and quota."""
         answer = await self.request("GET", path_of("projects", project))
         found: Project = answer["project"]
         return found
@@ -41,24 +41,26 @@ class DefinitionRequests(Requests):
     async def set_quota(
         self, project: str, *, images_max: int | None = None, bytes_max: int | None = None, key: str | None = None
     ) -> Project:
-        """Replace a project's quota; None: no limit. For operators."""
+        """Replace a project's quota. A limit of None means unlimited. For operators."""
         body = {"images_max": images_max, "bytes_max": bytes_max}
         answer = await self.request("PUT", path_of("projects", project), body=body, key=key)
         found: Project = answer["project"]
         return found
 
     async def rules(self) -> RulesReport:
-        """Return the replication rules, each with the sums of its images."""
+        """Return the replication rules, each with the count and size of the images that it covers."""
         return cast(RulesReport, await self.request("GET", "rules"))
 
     async def set_rule(self, name: str, rule: Rule | None, *, key: str | None = None) -> RuleSet:
-        """Replace a replication rule, or delete it with None. For operators."""
+        """Create or replace a replication rule, or delete it if `rule` is None. For operators."""
         method, body = ("DELETE", None) if rule is None else ("PUT", {"rule": rule})
         return cast(RuleSet, await self.request(method, path_of("rules", name), body=body, key=key or new_key()))
 
     async def check_rule(self, name: str, rule: Rule) -> list[str] | None:
-        """Return the warnings about a rule, or raise what `set_rule` would; it changes nothing. None: the registry has
-        an earlier release, which can't tell. For operators."""
+        """Validate a replication rule without storing it, and return the warnings. For operators.
+
+        Raises the same errors as `set_rule`. Returns None if the registry's release is too old for this check.
+        """
         try:
             answer = await self.request("PUT", path_of("rules", name), body={"rule": rule, "dry_run": True}, safe=True)
         except errors.BadRequest as error:
@@ -69,7 +71,7 @@ class DefinitionRequests(Requests):
         return warnings
 
     async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
-        """Yield the images that lack a copy of this rule, those that have waited longest first. Raises NotFound."""
+        """Yield the images that lack a copy required by the rule, the longest waiting first. Raises NotFound."""
         async for page in self._pages(path_of("rules", rule, "missing")):
             for image in page["images"]:
                 yield image
@@ -92,9 +94,10 @@ class DefinitionRequests(Requests):
         base_revision: int | None = None,
         key: str | None = None,
     ) -> MetadefSet:
-        """Replace a namespace of metadata definitions, or delete it with None.
+        """Create or replace a namespace of metadata definitions, or delete it if `definition` is None.
 
-        Raises Conflict if its last change is not `base_revision`, if that is given; 0 is for a new namespace.
+        With `base_revision`, raises Conflict unless the namespace was last changed at that revision. 0 means that the
+        namespace must not exist yet.
         """
         path = path_of("metadefs", namespace)
         key = key or new_key()

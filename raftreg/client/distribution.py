@@ -10,7 +10,7 @@ from raftreg.service.public_images import Holdings
 from raftreg.state.schema import DistributionReport
 
 _WORK_S, _REPORT_MAX_S = 5.0, 40.0
-"""Thousands of zones take seconds."""
+"""The extra idle timeout and the deadline of a distribution report, which takes seconds with thousands of zones."""
 
 
 class DistributionRequests(Requests):
@@ -19,15 +19,21 @@ class DistributionRequests(Requests):
     async def distribution(
         self, images: Sequence[str] = (), zones: Sequence[str] = (), *, names: int | None = None
     ) -> DistributionReport:
-        """Return which of the zones have the base images with these names or UUIDs; by default all. Each list of zones
-        has at most so many `names`. Raises NotFound for a zone, LevelNotInForce."""
+        """Return a report of which zones hold which base images.
+
+        `images` (names or UUIDs) and `zones` restrict the report; by default it covers all. `names` limits the length
+        of each list of zone names. Raises NotFound for an unknown or retired zone, and LevelNotInForce.
+        """
         params = {"image": [*images], "zone": [*zones], "names": names}
         report = await self.request("GET", "distribution", params=params, deadline_s=_REPORT_MAX_S, work_s=_WORK_S)
         return cast(DistributionReport, report)
 
     async def set_prefetched(self, zone: str, uuid: str, location: Mapping[str, Any] | None) -> None:
-        """Replace or remove the zone's prefetched location of an image. An image with many locations may get no new
-        one (`public_images.LOCATIONS_MAX`), which is no error. Raises ImageNotFound, ImageDeleted."""
+        """Record the location of the zone's prefetched copy of an image, or remove it if `location` is None.
+
+        If the image already has many locations (`public_images.LOCATIONS_MAX`), a new location may be ignored without
+        an error. Raises ImageNotFound, ImageDeleted.
+        """
         body = {"uuid": uuid, "location": location}
         await self.request("POST", path_of("zones", zone, "prefetched"), body=body, safe=True)
 

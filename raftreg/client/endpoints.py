@@ -1,14 +1,15 @@
-"""The client's choice of an endpoint: the leader, or the nearest endpoint for requests that any peer can answer.
+"""Chooses the endpoint for each request: the leader, or the nearest endpoint if any peer can serve the request.
 
 Round-trip times are measured with health checks, separately from requests. An endpoint that failed is used only if no
-other is left, until a measurement succeeds. One that follows no leader may be outdated for ever, like an observer that
+other is left, until a measurement succeeds. A peer without a leader may stay outdated for ever, like an observer that
 was left in an older epoch.
 
-Once the registry has told who its voters are, requests for the leader go only to them. Another configured endpoint is
-that of an observer or of a removed peer: it gets requests that any peer can answer, once it has answered a measurement.
+Once the registry has reported its voters, requests for the leader go only to them. Any other configured endpoint is an
+observer or a removed peer. It gets requests that any peer can serve, once it has responded to a measurement.
 
-A client that `spares_leader` reads there only if no other endpoint is fit. Of those that are about equally near, it
-takes the first in a random order of its own, so that such clients spread evenly, also after a peer was away.
+With `spares_leader`, a client reads from the leader only if no other endpoint is usable. Among endpoints that are about
+equally near, it takes the first in its own random order. So such clients spread evenly, also after a peer was
+unreachable.
 """
 
 from __future__ import annotations
@@ -27,13 +28,16 @@ REST_MAX_S = 8.0
 MEASURED_S = 15.0
 """Interval between measurements of an endpoint."""
 STAY_S = 30.0
-"""For each second of slack, how long a client keeps a fit endpoint at least. In a crowd, round-trip times are mostly
-waiting, and each move adds handshakes to it."""
+"""The minimum time for which a client stays with a usable endpoint, per second of `Endpoints.slack_s`.
+
+With many zones, round-trip times consist mostly of queueing, and each switch adds TLS handshakes to the queue.
+"""
 RISE = 0.25
-"""Weight of a new round-trip time that is longer than the known one, since most of those are noise. A shorter one
-replaces the known one."""
+"""Smoothing weight of a round-trip time above the current estimate, which is usually noise. A lower measurement
+replaces the estimate.
+"""
 NEARER_S, NEARER_SHARE = 0.005, 0.8
-"""The client changes to another endpoint only if its round-trip time is shorter by this much, and by this factor."""
+"""The absolute gain and the ratio in round-trip time that another endpoint must beat before the client switches."""
 
 
 def full_urls(endpoints: Sequence[str] | Mapping[str, str]) -> Sequence[str] | Mapping[str, str]:
@@ -46,9 +50,15 @@ def full_urls(endpoints: Sequence[str] | Mapping[str, str]) -> Sequence[str] | M
 
 @dataclass(slots=True, eq=False)
 class Endpoint:
-    """A URL and its state. `name` is the peer's name; `answers` is the result of the last measurement or request;
-    `rtt_s` is None before a measurement, after a failure, and for a peer without a leader. `may_be_far`: a connection
-    has timed out, and no quick answer has come since. It gets no heartbeats to relay before `relays_at`."""
+    """The URL of a peer, with the client's knowledge of its health and latency.
+
+    - `name`: the peer's name, if known.
+    - `answers`: whether the last measurement or request got a response.
+    - `rtt_s`: the round-trip time; None before a measurement, after a failure, and for a peer without a leader.
+    - `may_be_far`: a connection attempt has timed out, and no quick response has come since.
+    - `relays_at`: the earliest time at which the peer may be sent another heartbeat to relay.
+    - `rank`: the endpoint's position in this client's random order.
+    """
 
     url: str
     name: str | None = None
@@ -65,8 +75,12 @@ class Endpoint:
 
 
 class Endpoints:
-    """The endpoints of one registry: URLs, or URLs by the peers' names, and `also` of unknown peers. `clock` is
-    monotonic, in seconds. `slack_s` is that of `raftreg.protocol.cloud_size`: it also makes measurements rarer."""
+    """Tracks the health of a registry's endpoints, and chooses the endpoint for each request.
+
+    `urls` is a list of URLs, or maps peer names to URLs. `also` lists further URLs, whose peers' names are unknown.
+    `clock` is monotonic, in seconds. The attribute `slack_s` is the extra timeout for a large cloud
+    (`raftreg.protocol.cloud_size`); it also makes measurements rarer.
+    """
 
     def __init__(
         self,
@@ -93,8 +107,11 @@ class Endpoints:
         self._stays_until = float("-inf")
 
     def learn(self, voters: Sequence[str]) -> None:
-        """Use the present voters: NAME if it is where the configuration says, NAME=URL if it is there and nowhere else,
-        or NAME~URL if it is also there."""
+        """Update the endpoints from the registry's list of its current voters.
+
+        Each entry is NAME (the voter is at its configured URL), NAME=URL (it is only at this URL), or NAME~URL (it is
+        also at this URL).
+        """
         found = [re.fullmatch(r"([^=~]*)(?:([=~])(.*))?", voter) for voter in voters]
         placed = [(match[1], match[2], match[3]) for match in found if match is not None]
         self._voters = {name for name, _, _ in placed}
@@ -110,12 +127,12 @@ class Endpoints:
             self.preferred = random.choice(self.voters())
 
     def voters(self) -> list[Endpoint]:
-        """Return the endpoints that can be the leader. The name of a configured one is unknown until it answers."""
+        """Return the endpoints that can be the leader, including those whose peer's name is not known yet."""
         possible = self._voters | {None} if self._voters else None
         return [endpoint for endpoint in self._all if possible is None or endpoint.name in possible] or self._all
 
     def readers(self) -> list[Endpoint]:
-        """Return the endpoints for requests that any peer can answer."""
+        """Return the endpoints that can serve reads: the voters, and other endpoints that currently respond."""
         voters = self.voters()
         return [endpoint for endpoint in self._all if endpoint in voters or endpoint.answers]
 
@@ -127,19 +144,21 @@ class Endpoints:
 
     @property
     def seeks_leader(self) -> bool:
-        """Whether the reported leader may be at an endpoint that has not told its name yet."""
+        """Whether the reported leader has no known URL, but may be at an endpoint that has not reported its name
+        yet.
+        """
         if self.leader in (None, self.preferred.name):
             return False
         names = {endpoint.name for endpoint in self._all}
         return self.leader not in names and None in names
 
     def leading(self, asked: Collection[str] = ()) -> Endpoint:
-        """Return the presumed leader if it is healthy, or a random other endpoint. Those in `asked` come last."""
+        """Return the presumed leader if it is healthy, or else a random voter. URLs in `asked` are the last resort."""
         candidates = self._candidates(self.voters(), asked)
         return self.preferred if self.preferred in candidates else random.choice(candidates)
 
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
-        """Return the nearest healthy endpoint that is not in `asked`. It does not change for a small gain."""
+        """Return the nearest healthy endpoint, avoiding the URLs in `asked`. A small gain doesn't change the choice."""
         candidates = self._candidates(self.readers(), asked)
         if self._spares_leader and (spread := self._spread(candidates)) is not None:
             if self.slack_s and self._clock() >= self._stays_until:
@@ -153,7 +172,10 @@ class Endpoints:
         return self._near
 
     def _spread(self, candidates: list[Endpoint]) -> Endpoint | None:
-        """Return the choice of a client that spares the leader; None if no endpoint is known to be fit."""
+        """Choose a near endpoint so that clients spread evenly, with the leader as the last resort.
+
+        Returns None if no candidate is known to be usable.
+        """
         others = [one for one in candidates if self.leader is None or one.name != self.leader]
         measured = [one for one in others if one.rtt_s is not None]
         untried = [one for one in others if one.measure_at == float("-inf")]
@@ -168,6 +190,7 @@ class Endpoints:
         return min(near, key=lambda one: one.rank)
 
     def _is_spared(self, endpoint: Endpoint) -> bool:
+        """Return whether the endpoint is the responding leader, and this client keeps its reads off the leader."""
         return self._spares_leader and self.leader is not None and endpoint.name == self.leader and endpoint.answers
 
     def _is_worth_a_change(self, best: Endpoint) -> bool:
@@ -181,7 +204,7 @@ class Endpoints:
         return [endpoint for endpoint in candidates if endpoint.unhealthy_until <= now] or candidates
 
     def due(self) -> list[Endpoint]:
-        """Return the endpoints whose measurement is due."""
+        """Return the endpoints whose round-trip time should be measured now."""
         now = self._clock()
         if len(self._all) == 1:
             return []
@@ -195,15 +218,16 @@ class Endpoints:
         self.answered(endpoint)
 
     def _stretched(self, delay_s: float) -> float:
+        """Lengthen a delay by a random factor that grows with the size of the cloud."""
         return delay_s * (1 + random.uniform(0, self.slack_s)) if self.slack_s else delay_s
 
     def outdated(self, endpoint: Endpoint) -> None:
-        """The endpoint answers but follows no leader: for reads, all others are nearer until it does."""
+        """Record that the endpoint responds but has no leader, so that reads prefer other endpoints."""
         endpoint.rtt_s, endpoint.measure_at = None, self._clock() + self._stretched(UNHEALTHY_S)
         self.answered(endpoint)
 
     def answered(self, endpoint: Endpoint) -> None:
-        """Record an answer: the endpoint is healthy."""
+        """Mark the endpoint as healthy, because it has responded."""
         endpoint.unhealthy_until = 0.0
         endpoint.answers = True
 
@@ -221,14 +245,16 @@ class Endpoints:
             self.preferred = random.choice(answering or others or self.voters())
 
     def named(self, url: str, name: str | None) -> None:
-        """Record the name of the peer that answered at a URL."""
+        """Record the name of the peer that responded at a URL."""
         for endpoint in self._all:
             if endpoint.url == url and name is not None:
                 endpoint.name = name
 
     def prefer(self, leader: str | None) -> None:
-        """Prefer the endpoint of the peer that was reported as leader, if it is healthy. Of several, take the one that
-        failed least."""
+        """Record the reported leader, and send further requests for the leader to its endpoint if that is healthy.
+
+        If the leader has several endpoints, the endpoint with the fewest failures is chosen.
+        """
         self.leader = leader or self.leader
         its = [one for one in self._all if leader is not None and one.name == leader]
         if healthy := [one for one in its if one.unhealthy_until <= self._clock()]:

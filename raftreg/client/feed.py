@@ -1,4 +1,4 @@
-"""The client's side of the changefeed: bootstrap, changes, and filters that are widened."""
+"""The client's side of the changefeed: it loads all images (bootstrap), and then follows their changes."""
 
 from __future__ import annotations
 
@@ -26,18 +26,24 @@ from raftreg.wan.batch_size import BatchSize
 from raftreg.wan.connector import RequestTimeout, address_of
 
 FEED_SILENCE_S = 3.0
-"""Without data for this long, or for the path's stall timeout, the client changes to another peer. Heartbeats come
-every second or faster."""
+"""Idle timeout of the changefeed, after which the client switches to another peer. A slow link extends it.
+
+Heartbeats come every second or faster.
+"""
 FEED_BEHIND_S = 5.0
 """How long the client waits for a peer that lags behind what the client has already seen."""
 _FEED_MESSAGE_BYTES_MAX = 64 << 20
-# Another peer may answer.
+# Temporary errors, after which another peer may serve the request.
 _ELSEWHERE = (errors.Unavailable, errors.TooManyRequests, errors.Indefinite)
 _EVERY_IMAGE = FeedFilter(kinds=frozenset({"image"}))
 
 
 class BootstrapChunk(TypedDict):
-    """`start` is the cursor to follow the feed from; `next` is the `after` of the next chunk, or None at the end."""
+    """One chunk of the images that `bootstrap` loads.
+
+    `start` is the cursor from which to follow the feed. `next` is the `after` parameter for the following chunk, or
+    None in the last chunk.
+    """
 
     images: list[Image]
     start: str
@@ -96,10 +102,10 @@ class FeedRequests(Requests):
             after = chunk["next"]
 
     async def _read_chunk(self, params: Document, start: wire.Cursor | None) -> Document:
-        """Return a chunk that has all changes up to `start`."""
+        """Fetch one bootstrap chunk from a state at least as new as `start`. Raises WrongEpoch if the epoch changed."""
         chunk = await self.request("GET", "bootstrap", params=params, near=True)
         if start is not None and wire.parse_cursor(chunk["start"]) < start:
-            # Another endpoint, which lacks changes that are before the start of the feed.
+            # The chunk came from another endpoint, which lags behind the cursor at which the feed will start.
             fresh = {**params, "consistency": "linearizable", "max_staleness": None}
             chunk = await self.request("GET", "bootstrap", params=fresh, near=True)
         epoch = wire.parse_cursor(chunk["start"]).epoch
@@ -116,7 +122,7 @@ class FeedRequests(Requests):
         heartbeat_s: float = 0.5,
         brief: bool = False,
     ) -> AsyncGenerator[FeedMessage, None]:
-        """Yield the changes after a cursor in order, each once, and heartbeats. Changes to another peer if needed.
+        """Yield the changes after a cursor, in order and each once, mixed with heartbeats. Fails over between peers.
 
         Cursors never decrease. Those of heartbeats also advance over changes that the filter excludes. Nothing is
         yielded while no peer responds, so the caller needs a timeout of its own. Raises Compacted or WrongEpoch if the
@@ -178,7 +184,7 @@ class FeedRequests(Requests):
     async def _follow(
         self, endpoint: Endpoint, feed: _Position, heartbeat_s: float, brief: bool
     ) -> AsyncGenerator[FeedMessage, None]:
-        """Yield the messages of one connection, from the feed's position."""
+        """Open one changefeed connection to `endpoint`, and yield the messages from the position in `feed` on."""
         query = {"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()}
         headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
         headers[wire.HEADER_COMPRESSION] = compression.ENCODING
@@ -222,7 +228,7 @@ class FeedRequests(Requests):
     async def _receive(
         self, answer: aiohttp.ClientResponse, unpacker: msgpack.Unpacker, timeout: RequestTimeout
     ) -> list[Document]:
-        """Wait for at least one whole message. Returns an empty list when the peer ends the feed."""
+        """Wait for at least one whole feed message, and return all that have arrived; [] if the peer ends the feed."""
         while data := await answer.content.readany():
             timeout.record_progress()
             self.traffic.received_bytes += len(data)
@@ -233,7 +239,7 @@ class FeedRequests(Requests):
 
 
 def _decompressed(messages: list[Document]) -> Iterator[Any]:
-    """Yield the messages, with the content of each compressed run in its place."""
+    """Yield the feed messages, replacing each message of type "compressed" by the messages that it contains."""
     for message in messages:
         if message["type"] == "compressed":
             yield from msgpack.Unpacker(io.BytesIO(unpack(message["messages"])))
@@ -242,7 +248,7 @@ def _decompressed(messages: list[Document]) -> Iterator[Any]:
 
 
 class _Position:
-    """The position of a feed. It never goes back: messages of a peer that lags behind are dropped."""
+    """A consumer's cursor and filter in the changefeed. The cursor never decreases, even if a peer lags."""
 
     def __init__(self, cursor: wire.Cursor, wanted: FeedFilter) -> None:
         self.cursor = cursor
@@ -250,7 +256,10 @@ class _Position:
         self._behind_since: float | None = None
 
     def advance(self, message: FeedMessage) -> bool:
-        """Advance to the message's cursor; return whether the message is new. A heartbeat at the same cursor is."""
+        """Move the cursor to a message, and return True; return False if the message is outdated or a duplicate.
+
+        A heartbeat at the current cursor is not a duplicate.
+        """
         cursor = wire.parse_cursor(message["cursor"])
         repeated = message["type"] != "heartbeat" and cursor == self.cursor
         if cursor < self.cursor or repeated:
@@ -262,7 +271,7 @@ class _Position:
         return True
 
     def lags_too_long(self) -> bool:
-        """Whether the peer has lagged behind for too long. This restarts the measurement."""
+        """Return whether the peer has lagged behind the cursor for `FEED_BEHIND_S`. If so, the timer is reset."""
         if self._behind_since is None or time.monotonic() - self._behind_since < FEED_BEHIND_S:
             return False
         self._behind_since = None

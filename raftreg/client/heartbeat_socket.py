@@ -1,6 +1,6 @@
 """The WebSocket that carries a gateway's heartbeats to a peer (`raftreg.api.heartbeats`).
 
-It only saves work. Whenever it is not open, or ends instead of answering, the heartbeat is an ordinary request.
+It is only an optimization. If it is not open, or closes without a response, the heartbeat is an ordinary request.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from raftreg.wan.paths import STALL_MAX_S
 logger = logging.getLogger(__name__)
 
 REOPEN_S = 60.0
-"""Pause after a WebSocket that never answered: the leader is of an older release, or a proxy doesn't pass it."""
+"""Delay before reopening a WebSocket that never responded, as with an older leader or a proxy that blocks it."""
 _OPEN_MAX_S = STALL_MAX_S
 _CLOSE_MAX_S = 0.2
-# An answer has the URLs of all voters at most.
+# The largest response lists the URLs of all voters.
 _ANSWER_BYTES_MAX = 64 << 10
 
 
 class Answer(msgspec.Struct):
-    """Body and headers, as the request would have got them."""
+    """The response to a heartbeat over the WebSocket: the body and headers that an HTTP request would have received."""
 
     lease: dict[str, Any]
     headers: dict[str, str]
@@ -39,7 +39,7 @@ _decode = msgspec.msgpack.Decoder(Answer).decode
 
 
 class HeartbeatSocket:
-    """At most one WebSocket, with one heartbeat under way."""
+    """Sends a gateway's heartbeats over a single WebSocket, one at a time."""
 
     def __init__(self) -> None:
         self._url: str | None = None
@@ -49,7 +49,10 @@ class HeartbeatSocket:
         self._open_at = 0.0
 
     def open(self, session: aiohttp.ClientSession, url: str, headers: Mapping[str, str]) -> None:
-        """Open it in the background, unless there is one: no heartbeat waits for that round trip."""
+        """Open the WebSocket in the background, so that no heartbeat waits for the handshake.
+
+        Does nothing if a WebSocket exists, or if the delay before reopening has not passed.
+        """
         if (self._keeping is None or self._keeping.done()) and time.monotonic() >= self._open_at:
             self._url, self._open_at = url, time.monotonic() + REOPEN_S
             self._unwanted.clear()
@@ -72,10 +75,10 @@ class HeartbeatSocket:
                     await socket.close()
 
     async def ask(self, url: str, message: bytes) -> Answer | None:
-        """Send a heartbeat to this URL; None if a request has to do that. The caller limits the time.
+        """Send a heartbeat over the WebSocket to `url`, and return the response. The caller sets the timeout.
 
-        Without its answer the WebSocket ends. A late one would be taken for that of the next heartbeat, and the
-        gateway's catalogue would seem newer than it is.
+        Returns None if the caller must send an HTTP request instead. A missing response closes the WebSocket: a late
+        response would be attributed to the next heartbeat, and the gateway's catalogue would seem newer than it is.
         """
         socket = self._idle
         self._idle = None
@@ -88,7 +91,7 @@ class HeartbeatSocket:
                 received = await socket.receive()
                 answer = _decode(received.data) if received.type is aiohttp.WSMsgType.BINARY else None
             else:
-                self._open_at = 0.0  # another peer takes them now
+                self._open_at = 0.0  # heartbeats go to another peer now
         except (aiohttp.ClientError, ConnectionError, msgspec.DecodeError, UnicodeError, RecursionError):
             pass
         finally:
@@ -100,7 +103,7 @@ class HeartbeatSocket:
         return answer
 
     async def close(self) -> None:
-        """End it, and open no other."""
+        """Close the WebSocket, and prevent it from being reopened."""
         self._open_at = float("inf")
         if self._keeping is not None:
             self._keeping.cancel()

@@ -1,4 +1,4 @@
-"""Requests for IDs."""
+"""The client's requests that allocate unique IDs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftreg.client.shared_allocations import SharedAllocations
 
 
 class IdRequests(Requests):
-    """The methods of `Client` for IDs."""
+    """The methods of `Client` that allocate unique IDs."""
 
     async def allocate_ids(self, count: int = 1, *, key: str | None = None) -> tuple[int, int]:
         """Allocate `count` consecutive IDs, at most 65,536; return the first and the last.
@@ -19,7 +19,7 @@ class IdRequests(Requests):
         They are higher than those of every allocation that had returned when this call began. Concurrent calls without
         a `key` share a request. A call that repeats a `key` returns the IDs of the first call. Raises IdsWentBack.
         """
-        self.http()  # which refuses a second event loop, before the call waits for the first
+        self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
         if key:
             return await self._allocate(count, key=key)
         return await self._shared.allocate(count, self._deadline_s + 2 * self.endpoints.slack_s)

@@ -20,16 +20,19 @@ from raftreg.state.schema import (
     UnfinishedImport,
 )
 
-# Of one request: few enough to delay other writes by some milliseconds only, and room for the largest image.
+# Limits of one import request. It delays other writes by only some milliseconds, yet fits the largest image.
 _IMPORTS_MAX = 256
 _IMPORTS_BYTES_MAX = 640 * 1024
 
 Ref = int | str | Mapping[str, int | str]
-"""Names an image by number, by UUID, or by {"number", "uuid"}, which must belong to the same image."""
+"""A reference to an image: its number, its UUID, or {"number", "uuid"}, which must belong to the same image."""
 
 
 class History(TypedDict):
-    """The acts on an image, oldest first. `is_kept`: whether they outlast the changefeed at this feature level."""
+    """The audit history of an image. `acts` are the users' actions, oldest first.
+
+    `is_kept` is whether the feature level in force preserves them after the changefeed is compacted.
+    """
 
     number: int
     uuid: str
@@ -38,7 +41,7 @@ class History(TypedDict):
 
 
 class ImagePage(TypedDict):
-    """`next` is the `marker` of the next page, or None at the end."""
+    """One page of images. Pass `next` as `marker` to get the following page; it is None on the last page."""
 
     images: list[Image]
     next: int | None
@@ -54,7 +57,10 @@ class ImageRequests(IdRequests):
     async def get_image(
         self, ref: Ref, *, consistency: str = "linearizable", max_staleness: float | None = None
     ) -> Image:
-        """Return an image. `max_staleness`, in seconds, is for "bounded". Raises ImageNotFound, ImageDeleted."""
+        """Return an image. Raises ImageNotFound, ImageDeleted.
+
+        `max_staleness`, in seconds, applies to the consistency "bounded".
+        """
         path, params = _image(ref)
         asked = {**params, "consistency": consistency, "max_staleness": max_staleness}
         answer = await self.request("GET", path, params=asked)
@@ -84,7 +90,7 @@ class ImageRequests(IdRequests):
         key: str | None = None,
         **more: Any,
     ) -> Image:
-        """Change attributes, such as "name", "properties.os_distro" or "tags".
+        """Change attributes of an image, such as "name", "properties.os_distro" or "tags", and return the image.
 
         Raises Conflict if one of them has changed since `base_version`.
         """
@@ -112,18 +118,20 @@ class ImageRequests(IdRequests):
         return statuses
 
     async def fates(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
-        """The former name of `deletion_statuses`."""
+        """Call `deletion_statuses`. This former name is deprecated."""
         deprecated("Client.fates", "Client.deletion_statuses")
         return await self.deletion_statuses(images)
 
     async def images_with_data(self, keys: Sequence[str]) -> list[DataOwner | None]:
-        """Return for each data key the image that has data under it."""
+        """Return for each data key the image whose data are stored under that key, or None if there is no such
+        image.
+        """
         answer = await self.request("POST", "images/by-data", body={"keys": list(keys)}, safe=True)
         images: list[DataOwner | None] = answer["images"]
         return images
 
     async def confirm_deletions(self, zone: str, numbers: Sequence[int]) -> int:
-        """Confirm that the zone has removed the data of these deleted images. Returns for how many this was new."""
+        """Confirm that the zone has removed the data of these deleted images; return how many were newly confirmed."""
         path = path_of("zones", zone, "deletions")
         answer = await self.request("POST", path, body={"numbers": list(numbers)}, safe=True)
         return int(answer["confirmed"])
@@ -133,7 +141,7 @@ class ImageRequests(IdRequests):
     ) -> list[Result]:
         """Apply several operations; return a result for each. An atomic batch raises AtomicRefused if one is refused.
 
-        Without `atomic`, a batch is repeated only if all its operations have a `key`.
+        Without `atomic`, a batch is retried only if all its operations have a `key`.
         """
         body = {"operations": list(operations), "atomic": atomic}
         safe = atomic or all("key" in operation for operation in operations)
@@ -144,8 +152,11 @@ class ImageRequests(IdRequests):
     async def import_batch(
         self, zone: str, operations: Sequence[Mapping[str, Any]], *, dry_run: bool = False
     ) -> list[Result]:
-        """Apply any number of `import_image`, `withdraw_import` and `finish_import` for a zone; return a result for
-        each. All can be repeated. Raises LevelNotInForce."""
+        """Apply operations that import a Glance's images into a zone, and return a result for each.
+
+        The operations are `import_image`, `withdraw_import` and `finish_import`; all are safe to repeat. A long list is
+        split into several requests. Raises LevelNotInForce.
+        """
         if not operations:
             return []
         body = {"operations": list(operations), "dry_run": dry_run}
@@ -169,7 +180,10 @@ class ImageRequests(IdRequests):
 
 
 def _written(ok: Document) -> Image:
-    """Return the image after a write. The answer to a retry has none if the image was deleted since."""
+    """Return the image in the response to a write.
+
+    Raises ImageDeleted if the write was a retry, and the image has been deleted since the first attempt.
+    """
     image: Image | None = ok["image"]
     if image is None:
         raise errors.ImageDeleted(
@@ -180,7 +194,7 @@ def _written(ok: Document) -> Image:
 
 
 def _image(ref: Ref) -> tuple[str, dict[str, Any]]:
-    """Return the path and the parameters that name an image."""
+    """Return the URL path and the query parameters that identify an image."""
     if not isinstance(ref, Mapping):
         return path_of("images", ref), {}
     names = {kind: ref[kind] for kind in ("number", "uuid") if ref.get(kind) is not None}

@@ -1,4 +1,4 @@
-"""What a client remembers of its registry, in order to refuse peers that would repeat or reorder IDs."""
+"""Remembers a client's cluster, epoch and highest ID, in order to refuse peers that would repeat or reorder IDs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftreg.protocol import wire
 
 @dataclass(slots=True)
 class KnownCluster:
-    """The cluster that responded first, its latest epoch, and the highest ID that it has allocated to this client."""
+    """The cluster that a client belongs to, its latest known epoch, and the highest ID allocated to this client."""
 
     cluster_id: str | None = None
     epoch: int = 0
@@ -20,11 +20,14 @@ class KnownCluster:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers with which another cluster, or an earlier epoch, refuses a request before it is applied."""
+        """The request headers that make a peer of another cluster, or of an earlier epoch, refuse the request."""
         return {wire.HEADER_EXPECT: f"{self.cluster_id} {self.epoch}"} if self.cluster_id else {}
 
     def check_response(self, headers: Mapping[str, str]) -> None:
-        """Learn from the headers of a response, or raise WrongCluster: peers up to 0.3.0 refuse nothing themselves."""
+        """Record the cluster and epoch in a response's headers. Raises WrongCluster for another cluster or older epoch.
+
+        The client must check this too, because peers up to 0.3.0 ignore the request header.
+        """
         cluster_id = headers.get(wire.HEADER_CLUSTER)
         epoch = headers.get(wire.HEADER_EPOCH, "")
         if cluster_id and epoch.isdecimal() and (cluster_id, int(epoch)) != (self.cluster_id, self.epoch):
@@ -32,9 +35,10 @@ class KnownCluster:
             self.cluster_id, self.epoch = cluster_id, int(epoch)
 
     def check_ids(self, first: int, highest_before: int) -> None:
-        """Raise IdsWentBack if new IDs are not above the `highest_id` from before their request.
+        """Check that newly allocated IDs are above `highest_before`, the highest ID known before the request.
 
-        The rest of that epoch is refused too: its IDs may pass those of this client, and still repeat those of others.
+        Otherwise raises IdsWentBack, and does so for all further IDs of that epoch: they may exceed this client's IDs,
+        and still repeat those of other clients.
         """
         if first <= highest_before:
             self.went_back_in_epoch = self.epoch

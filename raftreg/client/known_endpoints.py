@@ -1,6 +1,6 @@
-"""The voters as the registry has told a client, once they differ from those that it was configured with.
+"""Stores the voters that the registry reports to a client, once they differ from the configured voters.
 
-They are kept in a file, since none of the configured ones may be left when the client starts again.
+They are saved in a file, since all configured voters may have been replaced when the client starts again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ def _name(voter: str) -> str:
 
 
 class KnownEndpoints:
-    """`configured` are the URLs of the configuration. What was learnt with other ones is of another registry."""
+    """The voters that the registry has reported, saved in `file` across restarts.
+
+    `configured` are the URLs in the configuration. A file that was saved with other URLs belongs to another registry,
+    and is ignored.
+    """
 
     def __init__(self, configured: Sequence[str], file: Path | None) -> None:
         self._configured = sorted(configured)
@@ -36,11 +40,13 @@ class KnownEndpoints:
             kept = json.loads(self._file.read_text(encoding="utf-8")) if self._file is not None else {}
             return [str(voter) for voter in kept["learnt"]] if kept.get("configured") == self._configured else []
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
-            return []  # it is learnt again
+            return []  # the registry will report the voters again
 
     def learn(self, text: str) -> bool:
-        """Take over the voters in a header of the registry; whether that is news. Peers may name different URLs where a
-        voter can also be reached: all of them are kept."""
+        """Store the voters listed in a response header, and return whether the list has changed.
+
+        Different peers may report different additional URLs of a voter (NAME~URL); these accumulate.
+        """
         voters = text.split()
         if set(map(_name, voters)) == set(map(_name, self.learnt)):
             moved = {_name(voter) for voter in voters if not re.match("[^=]*(~|$)", voter)}

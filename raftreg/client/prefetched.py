@@ -36,7 +36,7 @@ class PrefetchedIds:
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
         self.remaining = 0
-        """How many IDs are on hand."""
+        """The number of IDs left in the reserve."""
 
     def __aiter__(self) -> Self:
         return self
@@ -47,7 +47,7 @@ class PrefetchedIds:
         return number
 
     def take(self) -> int | None:
-        """Return the next ID, or None if there is none on hand. Any thread may call it."""
+        """Return the next ID without waiting, or None if the reserve is empty. Any thread may call it."""
         if os.getpid() != self._pid:
             raise RuntimeError("these IDs belong to the parent process: create a new client after fork")
         with self._lock:
@@ -62,7 +62,7 @@ class PrefetchedIds:
             return numbers[0]
 
     async def fill(self) -> None:
-        """Wait until the reserve is on hand. Raises errors of `raftreg.errors`."""
+        """Wait until the reserve of IDs is full. Raises errors of `raftreg.errors`."""
         while self.remaining <= self._reserve:
             await self._next_range()
 
@@ -78,7 +78,7 @@ class PrefetchedIds:
     async def _next_range(self) -> None:
         self._refill()
         if (request := self._request) is not None:
-            await asyncio.wait([request])  # which a cancelled caller leaves running for the others
+            await asyncio.wait([request])  # if this caller is cancelled, the request continues for the others
         if request is None or request.cancelled():
             raise errors.Unreachable("the client was closed")
         request.result()

@@ -1,4 +1,8 @@
-"""What a gateway asks regularly, in ways that spare the leader (`raftreg.api.relay`, `raftreg.peer.zone_table`)."""
+"""Reduces the leader's load from gateways' periodic requests: heartbeats and the directory of zones.
+
+Heartbeats are relayed by other peers (`raftreg.api.relay`), and the directory is compressed
+(`raftreg.peer.zone_table`).
+"""
 
 from __future__ import annotations
 
@@ -13,19 +17,22 @@ from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests
 
 REFUSED_S = 10.0
-"""How long a peer that did not relay a heartbeat gets no other."""
+"""How long the client stops using a peer as a relay after the peer has failed to relay a heartbeat."""
 _DIRECTORY_BYTES_MAX = 64 << 20
 
 
 class Directory(NamedTuple):
-    """The gateways of all zones, by zone; None if the caller has them. An older registry gives no `digest`."""
+    """The registry's list of all zones with their gateways.
+
+    `zones` is None if the caller's copy is still current. `digest` identifies the content; an older registry has none.
+    """
 
     digest: str | None
     zones: dict[str, Any] | None
 
 
 def directory_of(answer: Document) -> Directory:
-    """Decode an answer. Raises InternalError."""
+    """Decompress and decode the directory of zones in a response. Raises InternalError if it is malformed."""
     try:
         if answer["directory"] is None:
             return Directory(answer["digest"], None)
@@ -40,7 +47,10 @@ def directory_of(answer: Document) -> Directory:
 
 
 async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Document | None:
-    """Return the lease from a follower or observer; None if the leader must be asked. Only its refusals count."""
+    """Send a heartbeat to a follower or observer, and return the zone's lease.
+
+    Returns None if no peer relays it. The caller must then try the leader, since only the leader's refusal is final.
+    """
     ends = time.monotonic() + deadline_s
     while (endpoint := _next_relay(client)) is not None and (left_s := ends - time.monotonic()) > 0:
         try:
@@ -50,7 +60,7 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
             if isinstance(error, errors.Indefinite):
                 client.endpoints.avoid(endpoint)
             elif isinstance(error, errors.NoQuorum):
-                client.endpoints.outdated(endpoint)  # the changefeed leaves it too
+                client.endpoints.outdated(endpoint)  # the changefeed also switches to another peer
             endpoint.relays_at = time.monotonic() + REFUSED_S
             continue
         endpoint.is_observer = lease.get("relay") == "observer"
@@ -63,7 +73,10 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
 
 
 def _next_relay(client: Requests) -> Endpoint | None:
-    """An observer takes no writes, so it must not keep up a link on which no voter answers."""
+    """Return the follower or observer that should relay the next heartbeat, or None if none is suitable.
+
+    Observers are skipped while no voter responds: they accept no writes, so they must not make the link look healthy.
+    """
     now = time.monotonic()
     endpoints = client.endpoints
 

@@ -47,28 +47,29 @@ Document = dict[str, Any]
 CONNECT_S = 0.4
 """Timeout for a connection, which takes two round trips. A dead link must leave time for other peers."""
 FAR_CONNECT_S = 1.5
-"""The same for an endpoint at which that was too short."""
+"""Connection timeout for an endpoint at which `CONNECT_S` has proved too short."""
 ATTEMPT_S = 0.8
 """Idle timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
 ATTEMPT_MIN_S = 0.05
-"""With less time left than this, no other attempt is made."""
+"""The minimum time that must remain before the deadline for another attempt to start."""
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
-"""Delay after all endpoints were tried, for example during an election; it doubles."""
+"""Bounds of the exponential backoff after all endpoints were tried, for example during an election."""
 CONNECTIONS_MAX = 512
 KEEPALIVE_S = 3 * MEASURED_S
 """How long an unused connection is kept. Measurements and reads of revocations then need no new handshake."""
-# For a request without retries on an unmeasured path: a round trip of 1.5 s, after one lost packet.
+# Connection timeout of a request without retries on an unmeasured path: one lost packet and a round trip of 1.5 s.
 _SINGLE_CONNECT_S = 3.0
 # Ends an attempt that makes progress for ever. It suffices for a mebibyte at the lowest throughput that peers accept.
 _ATTEMPT_MAX_S = 1200.0
 _READS = frozenset({"GET", "HEAD"})
-# The request was surely not applied, and succeeds once there is a leader.
+# Errors after which the request was surely not applied, and can succeed once there is a leader.
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
 # The first measurement may include the round trips for a new connection.
 _MEASUREMENTS = 2
-# What a gateway sends for each image. The large batches of a busy zone go to the leader itself.
+# Routes that a gateway uses for each image. In a large cloud a follower forwards them, except for large batches.
 _FORWARDED = ("/operations", "/deletions", "/by-data")
 _FORWARDED_BYTES_MAX = 8192
+# Routes that a starting gateway uses. In a large cloud they are requested one at a time, over one connection.
 _IN_LINE = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
 _PROCESS = secrets.token_hex(8)
@@ -86,24 +87,27 @@ def new_key() -> str:
 
 @dataclass(slots=True)
 class Attempt:
-    """A request to one endpoint. `sent`: it may have been applied; `silent`: there was no answer."""
+    """An encoded request, with the outcome of the latest attempt to send it.
+
+    `sent` means that the request may have been applied; `silent` means that no response arrived.
+    """
 
     method: str
     path: str
     params: Sequence[tuple[str, str]] | None
     data: bytes | None
     headers: dict[str, str]
-    # Filled with the headers of the answer.
+    # Filled with the response headers.
     answered: dict[str, str] = field(default_factory=dict)
     # The same request as a message for the WebSocket of heartbeats.
     message: bytes | None = None
-    # It is neither repeated nor sent elsewhere instead, so its connection gets more time.
+    # Whether the request has no retry or failover. It then gets a longer connection timeout.
     is_single: bool = False
     sent: bool = False
     silent: bool = False
-    # When it ends even if it makes progress, by the monotonic clock. None leaves that to `Requests.once`.
+    # Monotonic time at which the attempt ends even if it makes progress. With None, `Requests.once` decides.
     deadline: float | None = None
-    # The leader holds it until earlier operations of its session have arrived.
+    # Whether the leader holds the request until earlier operations of its session have arrived.
     is_ahead: bool = False
 
 
@@ -148,9 +152,9 @@ class Requests:
         self._any_cluster = any_cluster
         endpoints = full_urls(endpoints)
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
-        # A request for the leader got no answer, and none has succeeded since.
+        # Whether a request for the leader got no response, and none has succeeded since.
         self.misses_voters = False
-        self.follower: Endpoint | None = None  # that has answered the last heartbeat
+        self.follower: Endpoint | None = None  # the follower that relayed the last heartbeat
         configured = endpoints.values() if isinstance(endpoints, Mapping) else endpoints
         self._configured = [url.rstrip("/") for url in configured]
         self._known = KnownEndpoints(self._configured, learnt)
@@ -169,7 +173,7 @@ class Requests:
 
     @property
     def moved(self) -> frozenset[str]:
-        """The voters that were added or moved while the registry ran: it knows their addresses better than files."""
+        """The names of voters that were added or moved at runtime. Their reported URLs override the configuration."""
         return frozenset(voter.split("=", 1)[0] for voter in self._known.learnt if re.match("[^~]*=", voter))
 
     async def __aenter__(self) -> Self:
@@ -207,12 +211,13 @@ class Requests:
     ) -> Document:
         """Send a request and return the decoded body. `path` is relative to the API's prefix, or starts with it.
 
-        `safe`: it may be repeated if its outcome is unknown; the default is true for reads and requests with a `key`.
-        A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
-        instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
-        response headers. `message` is a heartbeat as a WebSocket carries it. `work_s` is added to the timeout of
-        the first attempt, for a response that takes long to compute. `is_ahead` is for operations of a session that
-        wait for earlier ones. Raises errors of `raftreg.errors`.
+        `safe` allows a retry when the outcome is unknown; the default is true for reads and requests with a `key`. A
+        PUT or DELETE without a key gets one, unless it is declared `safe`. `near` sends the request to the nearest
+        endpoint instead of the leader; the default is true for reads that are not linearizable.
+
+        `answered` is filled with the response headers. `message` is a heartbeat encoded for the WebSocket. `work_s` is
+        added to the timeout of the first attempt, for a response that takes long to compute. `is_ahead` marks
+        operations of a session that wait for earlier operations. Raises errors of `raftreg.errors`.
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
@@ -240,7 +245,9 @@ class Requests:
         return answer
 
     async def _pages(self, path: str, **params: Any) -> AsyncIterator[Document]:
-        """Yield all pages of a route whose `next` is the `after` of the following page."""
+        """Yield all pages of a listing, passing each page's `next` as the `after` parameter of the following
+        request.
+        """
         while True:
             page = await self.request("GET", path, params=params)
             yield page
@@ -249,13 +256,13 @@ class Requests:
             params["after"] = page["next"]
 
     async def _all(self, name: str, **params: Any) -> dict[str, Any]:
-        """Return the rows of all pages by their names."""
+        """Fetch all pages of the listing `name`, and merge their rows into one dictionary."""
         return {key: row async for page in self._pages(name, **params) for key, row in page[name].items()}
 
     async def _persist(
         self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float, work_s: float
     ) -> Document:
-        """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""
+        """Send a request, with retries until it succeeds, is refused, must not be repeated, or the deadline is near."""
         began = time.monotonic()
         deadline = began + deadline_s
         attempt.deadline = None if self._is_adaptive else deadline
@@ -276,7 +283,7 @@ class Requests:
             except errors.Indefinite as error:
                 ever_sent = ever_sent or attempt.sent
                 self.misses_voters |= attempt.silent and not near
-                # An earlier answer says more than an attempt that the deadline interrupted.
+                # An earlier error is more informative than an attempt that the deadline interrupted.
                 if last is None or not attempt.silent or (left >= patience and not strangers):
                     last = error
                 if attempt.silent or near:
@@ -296,7 +303,8 @@ class Requests:
                 if (attempt.sent and not repeatable) or all(known.url in strangers for known in self.endpoints):
                     raise
             except errors.Forbidden as error:
-                # A follower of 32406e3 forwards an operator's request, which later leaders take only directly.
+                # A follower of release 32406e3 forwards an operator's request, which newer leaders accept only
+                # directly.
                 is_last = asked.issuperset(one.url for one in self.endpoints.voters())
                 if forwarder is None and (is_last or not error.message.endswith("send them to the leader itself")):
                     raise
@@ -317,7 +325,10 @@ class Requests:
                 raise self._given_up(errors.Unreachable("the client was closed"), attempt, ever_sent)
 
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
-        """In a large cloud most zones write seldom, and a connection would cost the leader more than their write."""
+        """Return the follower that should forward this small request to the leader, or None to send it directly.
+
+        In a large cloud most zones write seldom, and a connection would cost the leader more than their write.
+        """
         follower = self.follower
         if not self.endpoints.slack_s or follower is None or not follower.answers:
             return None
@@ -326,7 +337,7 @@ class Requests:
 
     @staticmethod
     def _given_up(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:
-        """Return the last error. It is indefinite if an earlier attempt may have been applied."""
+        """Return the error to raise when retries end. It is indefinite if an earlier attempt may have been applied."""
         if attempt.method == "GET" or not ever_sent:
             last.definite = True
             return last
@@ -338,7 +349,7 @@ class Requests:
         return last
 
     def _elsewhere(self, endpoint: Endpoint, error: errors.RegistryError, near: bool) -> bool:
-        """Choose another endpoint after a definite refusal; False if none can help."""
+        """Prepare a retry at another endpoint after a definite refusal. Return False if no other endpoint can help."""
         if near:
             self.endpoints.avoid(endpoint)
         elif isinstance(error, _NOT_NOW):
@@ -348,13 +359,16 @@ class Requests:
         return True
 
     def _leading(self, asked: Collection[str]) -> Endpoint:
-        """Return the presumed leader. Peers report only its name, and measurements tell which URL has that name."""
+        """Return the endpoint of the presumed leader.
+
+        Peers report only the leader's name. If its URL is unknown, this starts health checks that reveal the names.
+        """
         if self.endpoints.seeks_leader:
             self._measure_due()
         return self.endpoints.leading(asked)
 
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
-        """Return the nearest endpoint that is known, and start measurements that are due."""
+        """Return the nearest known endpoint, and start any round-trip measurements that are due."""
         self._measure_due()
         return self.endpoints.nearest(asked)
 
@@ -387,9 +401,10 @@ class Requests:
             self.endpoints.measured(endpoint, min(took))
 
     async def once(self, attempt: Attempt, endpoint: Endpoint, timeout_s: float) -> Document:
-        """Make one attempt, which may be idle for `timeout_s`.
+        """Send a request to one endpoint without retries, and return the decoded body.
 
-        Unless the client is adaptive or the attempt has a `deadline`, that also limits its whole duration.
+        `timeout_s` is the idle timeout. It also limits the total duration, unless the client is adaptive or the attempt
+        has a `deadline`.
         """
         began = time.monotonic()
         if attempt.deadline is not None:
@@ -427,7 +442,10 @@ class Requests:
         return answer
 
     def _line(self, attempt: Attempt, endpoint: Endpoint) -> contextlib.AbstractAsyncContextManager[None]:
-        """In a large cloud, the requests of a gateway's start follow each other, and so share one connection."""
+        """Return the lock that serializes a gateway's startup requests to an endpoint, or a no-op context.
+
+        The lock is used only in a large cloud, so that these requests share one connection.
+        """
         if (
             self.endpoints.slack_s
             and attempt.message is None
@@ -452,7 +470,7 @@ class Requests:
             self._heard(endpoint, short.headers)
             attempt.answered.update(short.headers)
             return short.lease
-        # A question to one particular peer, such as its status, is for any cluster.
+        # A request to one particular peer, such as for its status, is not restricted to the client's cluster.
         is_checked = not (self._any_cluster or attempt.is_single)
         if is_checked:
             headers |= self.cluster.headers
@@ -502,7 +520,7 @@ class Requests:
         return response
 
     def _heard(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
-        """Learn from the headers of an answer who leads, and where the voters are."""
+        """Mark the endpoint as healthy, and update the leader and the voters' URLs from the response headers."""
         self.endpoints.answered(endpoint)
         # A peer without a leader may be outdated, or have been removed itself.
         if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
@@ -510,6 +528,7 @@ class Requests:
         self.endpoints.prefer(headers.get(wire.HEADER_LEADER))
 
     def http(self) -> aiohttp.ClientSession:
+        """Return the HTTP session, which is created on first use. Raises RuntimeError in a second event loop."""
         if self._session is None:
             self._loop = asyncio.get_running_loop()
             has_tls = all(url.startswith("https:") for url in self._configured)
@@ -526,14 +545,17 @@ class Requests:
 
 
 async def _only_tls(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """A stolen peer must not lead a client, by a voter's URL or a redirection, to where no certificate is needed."""
+    """Refuse to send a request without TLS (an aiohttp middleware).
+
+    Otherwise a compromised peer could use a voter's URL or a redirect to lead the client to an unauthenticated server.
+    """
     if not request.is_ssl():
         raise aiohttp.ClientConnectorError(request.connection_key, OSError("a peer has named an address without TLS"))
     return await handler(request)
 
 
 def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> Document:
-    """Decode the body of a success. If it can't be decoded, the outcome is unknown."""
+    """Decode the body of a successful response. If that fails, raise InternalError: the outcome is unknown."""
     try:
         document: Document = wire.decode_answer(data, answer.headers.get("Content-Type", ""))
     except errors.BadRequest as error:
@@ -543,7 +565,7 @@ def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> D
 
 
 def path_of(*parts: int | str) -> str:
-    """Return the path of these names, quoted. Raises BadRequest for names that would change the path."""
+    """Join the parts into a percent-encoded URL path. Raises BadRequest for a part that is empty, "." or ".."."""
     for part in parts:
         if part in ("", ".", ".."):
             raise errors.BadRequest(f"{part!r} is not a valid name")
@@ -563,7 +585,7 @@ def _text(value: Any) -> str:
 
 
 def error_of(answer: aiohttp.ClientResponse, data: bytes) -> errors.RegistryError:
-    """Return the error in an answer, or InternalError if the answer is not from a registry."""
+    """Return the error encoded in a response, or InternalError if the body is not a registry error."""
     try:
         document = wire.decode(data, answer.headers.get("Content-Type", ""))
         return errors.from_fields(document["error"], answer.status)
@@ -578,7 +600,7 @@ def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
 
 
 def _lost(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:
-    """Return the error for a request without an answer."""
+    """Return the error for a request that got no response: Unreachable for a GET, otherwise OutcomeUnknown."""
     why = f"{endpoint.url} gave no answer: {cause_of(error)}"
     if attempt.method == "GET":
         return errors.Unreachable(why)

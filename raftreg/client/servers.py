@@ -1,4 +1,4 @@
-"""Requests about servers, and about the copies that zones keep for them. Most need feature level 5."""
+"""The client's requests about Nova servers and the zones' copies of their backups. Most need feature level 5."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, S
 
 
 class ServerPage(TypedDict):
-    """`sums` are of all servers that match. `next` is the `after` of the next page, or None at the end."""
+    """One page of the report on servers and their backups.
+
+    `sums` are the totals of all matching servers. Pass `next` as `after` to get the following page; it is None on the
+    last page.
+    """
 
     servers: list[ServerReport]
     sums: ServerSums
@@ -19,7 +23,7 @@ class ServerPage(TypedDict):
 
 
 class ServerRequests(Requests):
-    """The methods of `Client` for servers."""
+    """The methods of `Client` for Nova servers and their backups."""
 
     async def servers(
         self,
@@ -31,21 +35,25 @@ class ServerRequests(Requests):
         after: str | None = None,
         limit: int | None = None,
     ) -> ServerPage:
-        """Return a page of servers: those at risk, behind, safe, then the exempt ones; of each, the oldest first.
+        """Return a page of the report on servers and their backups.
 
-        `only_in` selects those whose copy is in this zone, and in no further one.
+        Servers are ordered by state (at risk, behind, safe, then exempt), and within a state the oldest come first.
+        `only_in` selects the servers whose replicated backup is in that zone and in no further zone.
         """
         params = {"zone": [*zones], "project": project, "state": [*states], "only_in": only_in}
         return cast(ServerPage, await self.request("GET", "servers", params={**params, "after": after, "limit": limit}))
 
     async def server(self, server: str, *, project: str | None = None) -> list[ServerReport]:
-        """Return the server with its backups; several, if projects claim the same ID. Raises NotFound."""
+        """Return the servers with this ID, each with its backups. Raises NotFound.
+
+        There are several only if different projects claim the same ID.
+        """
         answer = await self.request("GET", path_of("servers", server), params={"project": project})
         found: list[ServerReport] = answer["servers"]
         return found
 
     async def forget_servers(self, servers: Sequence[ServerRef], *, runs_of: str | None = None) -> int:
-        """Take up to 256 servers out of the report, and let their last copies go. Returns how many were known.
+        """Remove up to 256 servers from the report, so that their last copies can expire; return how many were known.
 
         `runs_of` is a zone from which no further backup run is expected. It needs feature level 6.
         """
@@ -54,43 +62,59 @@ class ServerRequests(Requests):
         return int(answer["forgotten"])
 
     async def report_servers(self, zone: str, findings: Sequence[Finding], last_run_us: int | None = None) -> None:
-        """Replace the findings of up to 200 servers, and the time of the zone's last backup run if it is given. It
-        needs feature level 6."""
+        """Report the results of a backup run for up to 200 servers, replacing their previous results.
+
+        `last_run_us`, if given, replaces the time of the zone's last backup run. Needs feature level 6.
+        """
         body = {"findings": list(findings), "last_run": last_run_us}
         await self.request("POST", path_of("zones", zone, "findings"), body=body, safe=True)
 
     async def kept_copies(self, zone: str) -> AsyncIterator[list[Image]]:
-        """Yield pages of the deleted images of which the zone keeps a copy by rule."""
+        """Yield pages of the deleted images of which the zone holds a retained copy."""
         async for page in self._pages(path_of("zones", zone, "kept")):
             yield page["images"]
 
     async def standings(self, zone: str, copies: Sequence[CopyRef]) -> tuple[list[CopyStanding], int]:
-        """Return what speaks for or against the deletion of up to 512 copies of the zone, and the registry's epoch."""
+        """Return the registry's status of up to 512 of the zone's copies, and the registry's epoch.
+
+        The zone uses each status to decide whether it may delete that copy.
+        """
         answer = await self.request("POST", path_of("zones", zone, "standings"), body={"copies": copies}, safe=True)
         return answer["copies"], answer["epoch"]
 
     async def offer_copy(self, zone: str, copy: Mapping[str, Any]) -> int:
-        """Register a copy again that the registry has lost; return the number of its image. `copy` has the fields of
-        `OfferCopy`. It needs feature level 6. Raises Forbidden while the home zone may still send the image."""
+        """Register a copy again after the registry has lost its record; return the number of its image.
+
+        `copy` has the fields of `OfferCopy`. Needs feature level 6. Raises Forbidden while the home zone may still send
+        the image.
+        """
         answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
         return int(answer["number"])
 
     async def set_doubts(self, zone: str, doubts: Doubts, verified: dict[str, int] | None = None) -> None:
-        """Replace what the zone knows against its copies. `verified` needs feature level 6: by data store, when the
-        last complete scrub began, in microseconds."""
+        """Replace the zone's health report, which lists the problems that make its copies unusable.
+
+        `verified` maps each data store to the start time of its last complete scrub, in microseconds. That argument
+        needs feature level 6.
+        """
         body = {"doubts": doubts, **({"verified": verified} if verified else {})}
         await self.request("PUT", path_of("zones", zone, "doubts"), body=body, safe=True)
 
     async def record_drill(self, zone: str, backup: str, failure: str | None = None) -> None:
-        """Record that the backup with this UUID has booted in the zone, or why it has not. Raises NotFound."""
+        """Record a restore drill: the backup with this UUID booted in the zone, or failed with `failure`. Raises
+        NotFound.
+        """
         body = {"backup": backup, "failure": failure}
         await self.request("POST", path_of("zones", zone, "drills"), body=body, safe=True)
 
     async def set_places(
         self, zone: str, places: Mapping[str, list[str] | None], others: Sequence[str] = ()
     ) -> dict[str, Places]:
-        """Report the IDs of the zone's data stores; None keeps those of a store. Return the places of this zone, of the
-        zones that share one with any other, and of the `others`."""
+        """Report the IDs of the storage behind the zone's data stores, which reveal when zones share storage.
+
+        `places` maps each store's name to its IDs; None keeps the known IDs. Returns the stores' IDs by zone: for this
+        zone, for zones that share storage with any other zone, and for the zones in `others`.
+        """
         body = {"places": places, "others": others}
         found: dict[str, Places] = (await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True))[
             "zones"

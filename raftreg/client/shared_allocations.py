@@ -16,7 +16,8 @@ from typing import Any
 from raftreg import errors
 from raftreg.state.commands import IDS_PER_COMMAND_MAX
 
-_COUNT_MAX = IDS_PER_COMMAND_MAX // 16  # of a caller that shares: larger counts would make the others wait
+# The largest count that shares a request. Larger counts would make the other callers wait.
+_COUNT_MAX = IDS_PER_COMMAND_MAX // 16
 _UNKNOWN = "an allocation that several callers shared got no response; call again, which only leaves a gap in the IDs"
 
 _Range = tuple[int, int]
@@ -24,7 +25,10 @@ _Caller = tuple[int, float, asyncio.Future[_Range]]  # count, deadline, result
 
 
 class SharedAllocations:
-    """Combines the allocations of one client. `send(count, deadline_s)` makes a request with a new idempotency key."""
+    """Combines a client's concurrent ID allocations into shared requests.
+
+    `send(count, deadline_s)` makes a request with a new idempotency key.
+    """
 
     def __init__(self, send: Callable[[int, float], Coroutine[Any, Any, _Range]]) -> None:
         self._send = send
@@ -34,7 +38,7 @@ class SharedAllocations:
         self._timer: asyncio.TimerHandle | None = None
 
     async def allocate(self, count: int, deadline_s: float) -> _Range:
-        """Return the first and the last of `count` IDs. An invalid or large count gets a request of its own."""
+        """Allocate `count` IDs, and return the first and the last. An invalid or large count gets its own request."""
         if type(count) is not int or not 0 < count <= _COUNT_MAX:
             return await self._send(count, deadline_s)
         if self._is_busy:
@@ -48,7 +52,7 @@ class SharedAllocations:
             self._pass_on(1)
 
     def close(self) -> None:
-        """End the calls that wait for a shared request."""
+        """Fail the allocations that still wait, and cancel the shared request in flight."""
         while self._waiting:
             if not (result := self._waiting.popleft()[2]).done():
                 result.set_exception(_not_sent("the client was closed"))
@@ -56,7 +60,10 @@ class SharedAllocations:
             self._request.cancel()
 
     def _pass_on(self, served: int) -> None:
-        """A request has ended. Its callers get one loop iteration to join the next, unless there is only one caller."""
+        """Schedule the next shared request after a request for `served` callers has ended.
+
+        These callers get one loop iteration to join it. Nothing is scheduled for a lone caller while no other waits.
+        """
         self._is_busy = served > 1 or bool(self._waiting)
         if self._is_busy:
             asyncio.get_running_loop().call_soon(self._send_waiting)
@@ -82,7 +89,10 @@ class SharedAllocations:
         self._expire(callers)
 
     def _expire(self, callers: deque[_Caller]) -> None:
-        """End each call at its own deadline. The request lasts until the deadline of its last caller."""
+        """Fail the callers whose deadline has passed, and set a timer for the next deadline.
+
+        The shared request itself lasts until the deadline of its last caller.
+        """
         now = time.monotonic()
         while callers and callers[0][1] <= now:
             _, _, result = callers.popleft()
@@ -114,7 +124,10 @@ def _not_sent(reason: str) -> errors.Unreachable:
 
 
 def _without_key(error: BaseException) -> BaseException:
-    """Return the error for one caller. Callers that repeated the shared idempotency key would get the same IDs."""
+    """Return the error of a shared request for one of its callers, without the idempotency key.
+
+    Callers that retried with the shared key would all get the same IDs.
+    """
     if not isinstance(error, errors.RegistryError):
         return error
     if "key" in error.details:

@@ -23,7 +23,7 @@ _Result = TypeVar("_Result")
 
 
 class _Worker:
-    """The `Client` and the thread of one `SyncClient` in one process."""
+    """The asyncio `Client` and the event-loop thread that serve a `SyncClient` in one process."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -158,7 +158,10 @@ for _name, _method in inspect.getmembers(Client):
 
 
 class SyncPrefetchedIds:
-    """`PrefetchedIds` for `next`. Threads may share it. After `fork`, the child fetches a reserve of its own."""
+    """The blocking variant of `PrefetchedIds`: an iterator of IDs that keeps a reserve.
+
+    Threads may share it. After `fork`, the child fetches a reserve of its own.
+    """
 
     def __init__(self, client: SyncClient, reserve: int) -> None:
         self._client = client
@@ -168,7 +171,7 @@ class SyncPrefetchedIds:
 
     @property
     def remaining(self) -> int:
-        """How many IDs this process has on hand."""
+        """The number of IDs left in this process's reserve."""
         return self._by_process[_process].remaining if _process in self._by_process else 0
 
     def __iter__(self) -> Self:
@@ -179,13 +182,16 @@ class SyncPrefetchedIds:
         return ids.take() or self._client._worker().call(ids.__anext__)
 
     def _own(self) -> PrefetchedIds:
-        if _process not in self._by_process:  # of threads that race here, all use the first result
+        if _process not in self._by_process:  # threads that race here all use the first result
             self._by_process.setdefault(_process, _blocking(Client.prefetch_ids)(self._client, self._reserve))
         return self._by_process[_process]
 
 
 class _Process:
-    """Identifies this process. Its ID can't: a descendant may get the ID of an ancestor that has ended."""
+    """A token that identifies the current process, and is replaced after `fork`.
+
+    The PID would not do: a descendant may get the PID of an ancestor that has ended.
+    """
 
     def __init__(self) -> None:
         self.lock = unpatched.original("_thread", "RLock")()

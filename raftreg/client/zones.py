@@ -27,14 +27,14 @@ from raftreg.state.schema import (
 
 
 class BlockPage(TypedDict):
-    """`next` is the `after` of the next page, or None at the end."""
+    """One page of ID blocks. Pass `next` as `after` to get the following page; it is None on the last page."""
 
     blocks: list[Block]
     next: int | None
 
 
 class AppliedState(TypedDict):
-    """The state of the peer that responded."""
+    """The epoch, revision and staleness of the state at the peer that responded."""
 
     epoch: int
     revision: int
@@ -43,10 +43,11 @@ class AppliedState(TypedDict):
 
 
 class Lease(TypedDict):
-    """A zone's lease. `level` is the feature level in force; `state` is None if the peer's staleness is unknown.
+    """The response to a heartbeat, which describes the zone's lease.
 
-    `zones` is how many are registered; older releases, which relay nothing, leave it out. `relay` is "follower" or
-    "observer" if the leader did not respond itself.
+    `level` is the feature level in force. `state` is None if the peer's staleness is unknown. `zones` is the number of
+    registered zones; older releases, which relay no heartbeats, leave it out. `relay` is "follower" or "observer" if
+    the leader did not respond itself.
     """
 
     zone: str
@@ -67,7 +68,10 @@ class ZoneRequests(Requests):
         return await self._all("zones", consistency=consistency, max_staleness=max_staleness)
 
     async def directory(self, known: str | None = None) -> Directory:
-        """Return the gateways of all zones and whether these are retired, unless `known` is still their digest."""
+        """Return the directory of zones: each zone's gateways, and whether the zone is retired.
+
+        `known` is the digest of the caller's copy. If that is still current, the result's `zones` is None.
+        """
         try:
             return directory_of(await self.request("GET", "directory", params={"known": known}))
         except errors.NotFound:  # a registry of an older release
@@ -82,15 +86,15 @@ class ZoneRequests(Requests):
     async def retire_zone(self, zone: str, new_home: str, *, force: bool = False) -> Zone:
         """Take one step of a zone's retirement and return the zone. Repeat it until `retired.next_number` is None.
 
-        The first step only ends the zone, and changes no image. Raises ZoneLive unless `force`, NotFound, ZoneRetired,
-        LevelNotInForce. For operators.
+        The first step only marks the zone as retired, and changes no image. Raises ZoneLive unless `force`, NotFound,
+        ZoneRetired, LevelNotInForce. For operators.
         """
         body = {"new_home": new_home, "force": force}
         found: Zone = (await self.request("POST", path_of("zones", zone, "retirement"), body=body, safe=True))["zone"]
         return found
 
     async def retirement_report(self, zone: str, new_home: str, first: int = 1) -> RetirementReport:
-        """Return what retiring a zone does to a part of the images, from number `first` on. For operators."""
+        """Preview how retiring a zone would change one page of images, starting at number `first`. For operators."""
         params = {"new_home": new_home, "first": first}
         return cast("RetirementReport", await self.request("GET", path_of("zones", zone, "retirement"), params=params))
 
@@ -102,7 +106,7 @@ class ZoneRequests(Requests):
         capabilities: Mapping[str, Capability] | None = None,
         key: str | None = None,
     ) -> Zone:
-        """Register a zone, or change the values that are not None."""
+        """Register a zone, or update a registered zone with the arguments that are not None."""
         body = {"endpoint": endpoint, "capabilities": capabilities}
         replaces_nothing = endpoint is None and capabilities is None
         answer = await self.request("PUT", path_of("zones", zone), body=body, key=key, safe=replaces_nothing or None)
@@ -181,7 +185,7 @@ class ZoneRequests(Requests):
         epoch_began: int = 0,
         highest_number: int = 0,
     ) -> SessionOpened:
-        """Open a session, or return how far a known one got.
+        """Open the session through which a gateway sends its pending writes, or return a known session's progress.
 
         `epoch` and `epoch_began` are those of the last response, 0 before the first. `highest_number` is the highest
         image number that the gateway knows.
@@ -212,12 +216,15 @@ class ZoneRequests(Requests):
     async def list_blocks(
         self, *, gateway: str | None = None, after: int | None = None, limit: int | None = None
     ) -> BlockPage:
-        """Return a page of ID blocks; with `gateway` it may be short before the end. For operators."""
+        """Return a page of ID blocks. With the filter `gateway`, any page may be short. For operators."""
         params = {"gateway": gateway, "after": after, "limit": limit}
         return cast(BlockPage, await self.request("GET", "blocks", params=params))
 
     async def seal_blocks(self, gateway: str, session: str | None = None, *, key: str | None = None) -> BlocksSealed:
-        """Seal the live blocks of a gateway's session, by default the one in force."""
+        """Seal the live ID blocks of a gateway's session, so that no further image gets a number from them.
+
+        `session` defaults to the gateway's current session.
+        """
         body = {"gateway": gateway, "session": session}
         return cast(BlocksSealed, await self.request("POST", "blocks/seal", body=body, key=key or new_key()))
 
@@ -236,7 +243,7 @@ class ZoneRequests(Requests):
         gateway: str | None = None,
         deadline_s: float | None = None,
     ) -> list[Result]:
-        """Apply operations {"sequence", "previous_hash", "payload"} in order; return a result for each.
+        """Apply a session's operations {"sequence", "previous_hash", "payload"} in order; return a result for each.
 
         This is safe to repeat, since each sequence number is applied once.
         """
@@ -251,7 +258,7 @@ class ZoneRequests(Requests):
 
 
 def _state(answered: Mapping[str, str]) -> AppliedState | None:
-    """Return the state that an answer is from, by its headers."""
+    """Return a peer's epoch, revision and staleness from its response headers, or None if the staleness is unknown."""
     staleness = answered.get(wire.HEADER_STALENESS)
     if staleness is None:
         return None

@@ -1,22 +1,31 @@
-"""How the timing of a gateway's link follows the number of zones. Below `ZONES_PER_S` zones, nothing changes."""
+"""Scales the timeouts and intervals of a gateway's registry link with the number of zones.
+
+With fewer than `ZONES_PER_S` zones, nothing is added.
+"""
 
 from __future__ import annotations
 
 ZONES_PER_S = 250
-"""Zones that a peer connects in a second, with several TLS handshakes for each."""
+"""The number of zones that can connect to one peer per second, each with several TLS handshakes."""
 SLACK_MAX_S = 8
 PAUSE_MAX_S = 2.0
 _HEARTBEATS_PER_LEASE_MIN = 7
 
 
 def slack_s(zones: int) -> int:
-    """Return what is added to timeouts, since all other zones may be connecting to the same peer. A gateway that gives
-    up its place in that queue only adds another handshake to it."""
+    """Return the seconds to add to a gateway's timeouts in a cloud with this many zones.
+
+    All other zones may be connecting to the same peer. A gateway that times out in that queue only adds another
+    handshake to it.
+    """
     return min(zones // ZONES_PER_S, SLACK_MAX_S)
 
 
 def start_spread_s(slack: int) -> float:
-    """Return the time over which gateways spread their start if they find the registry crowded: 60 ms for a zone."""
+    """Return the period over which gateways spread their connection attempts when the registry is overloaded.
+
+    `slack` is the result of `slack_s`, so the period is about 60 ms per zone.
+    """
     return 15.0 * slack
 
 

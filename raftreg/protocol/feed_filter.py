@@ -11,19 +11,19 @@ from raftreg.state.commands import MEMBER_CHARS_MAX, VISIBILITIES
 from raftreg.state.tables import zones_of
 
 KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule")
-"""Kinds of changes."""
+"""The kinds of changes that a feed filter can select."""
 
 FILTERS = ("kind", "tenant", "visibility")
-"""Query parameters of a filter."""
+"""The names of the query parameters that make up a feed filter."""
 
 ZONE_LEVEL = 4
 """The feature level from which a filter can have a `zone`."""
 PROJECTS_MAX = 10_000
-"""The most tenants of such a filter. They take a megabyte at the peer."""
+"""The maximum number of tenants in a filter with a `zone`. They take a megabyte of the peer's memory."""
 PARTS_MAX = 512
-"""The most parts of one selection of images."""
+"""The maximum number of parts (index lookups) in one request to the `selection` route."""
 EVERY_ZONE = "*"
-"""In a selection by `held_by`: the images without an owner."""
+"""The value of the scope `held_by` that selects the images without an owner, in the `selection` route."""
 
 _SEEN_BY_ALL = ("community", "public")
 
@@ -35,14 +35,14 @@ class FeedFilter:
     A tenant matches an image that Images v2 shows to it by ID: one that it owns, one that is public or community, even
     if hidden, and a shared one of which it is a member with any status. A change of a project matches its own tenant.
 
-    Beside those of the tenants, images match that a rule replicates to `replica_zone`. That is no parameter: the
-    registry takes the zone of the gateway that asks.
+    Images that a rule replicates to `replica_zone` match in addition to the tenants' images. This field is not a query
+    parameter: the registry uses the zone of the requesting gateway.
 
-    A filter with a `zone` is that of a gateway which learns its tenants, and may have none yet. It also matches images
-    without an owner, and those that the zone has created, has data of, or is to get by a rule.
+    `zone` is set by a gateway that learns its tenants from their requests, and may have none yet. The filter then also
+    matches images without an owner, and images that the zone has created, has data of, or will receive by a rule.
 
-    With `quiet`, the feed may leave out changes of leases, sessions and blocks, and sends the others together
-    with its next heartbeat. Older peers ignore its header.
+    With `quiet`, the feed may leave out changes of leases, sessions and blocks, and delays the other changes until its
+    next heartbeat. Older peers ignore this option.
     """
 
     kinds: frozenset[str] = frozenset()
@@ -60,7 +60,7 @@ class FeedFilter:
         return not self.kinds or kind in self.kinds
 
     def shows(self, image: Mapping[str, Any]) -> bool:
-        """Whether the filter includes an image. `image` needs `owner`, `visibility` and `members`.
+        """Return whether the filter includes an image. `image` needs `owner`, `visibility` and `members`.
 
         A consumer that narrows its filter uses this to find the images to drop.
         """
@@ -90,7 +90,7 @@ ALL = FeedFilter()
 
 
 def parse_filter(values: Callable[[str], Sequence[str]], values_max: int, prefix: str = "") -> FeedFilter:
-    """Return the filter in a query; `values` returns all values of a parameter. Raises BadRequest."""
+    """Parse a feed filter from query parameters; `values` returns all values of a parameter. Raises BadRequest."""
 
     def taken(name: str, known: Collection[str] | None) -> frozenset[str]:
         name = prefix + name

@@ -64,7 +64,7 @@ class RuleChanged(RuleChange):
 
 
 class ImageGone(TypedDict):
-    """An image does not match the consumer's filter any more."""
+    """The feed message for an image that no longer matches the consumer's filter."""
 
     type: Literal["gone"]
     cursor: str
@@ -74,7 +74,10 @@ class ImageGone(TypedDict):
 
 
 class OwnRun(TypedDict):
-    """In a brief feed: the `count` changes up to the cursor are writes of the consumer, whose answers have them."""
+    """The feed message that replaces `count` consecutive changes made by the consumer itself, up to `cursor`.
+
+    Only a feed with `brief` has it. The consumer gets those changes in the responses to its writes.
+    """
 
     type: Literal["own"]
     cursor: str
@@ -82,7 +85,10 @@ class OwnRun(TypedDict):
 
 
 class Heartbeat(TypedDict):
-    """`staleness_s` is None while the consumer lags behind the peer."""
+    """The periodic feed message with the current cursor and the peer's staleness.
+
+    `staleness_s` is None while the consumer lags behind the peer.
+    """
 
     type: Literal["heartbeat"]
     cursor: str
@@ -90,7 +96,7 @@ class Heartbeat(TypedDict):
 
 
 class ImageAdded(TypedDict):
-    """An image that a widened filter adds."""
+    """The feed message for an existing image that the consumer's widened filter now includes."""
 
     type: Literal["image"]
     cursor: str
@@ -98,7 +104,7 @@ class ImageAdded(TypedDict):
 
 
 class Filled(TypedDict):
-    """All images that a widened filter adds were sent."""
+    """The feed message that follows the last `ImageAdded`, once all images of a widened filter were sent."""
 
     type: Literal["filled"]
     cursor: str

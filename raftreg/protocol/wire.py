@@ -43,14 +43,17 @@ HEADER_REQUEST_ID = "X-Openstack-Request-Id"
 HEADER_KEY = "Idempotency-Key"
 
 BODY_TIMEOUT = "the body took too long to arrive"
-"""In all releases, a BadRequest that begins so is about the link. The same request may succeed later."""
+"""The start of the BadRequest message for a body that arrived too slowly. It is the same in all releases.
+
+The link is at fault, so the same request may succeed later.
+"""
 
 CHAIN_START = bytes(16)
 """The running hash of a session without operations."""
 
-# A new one for each value would allocate its large buffer again.
+# Shared, because each new packer would allocate its large buffer again.
 _PACKER = msgpack.Packer()
-# Two to three times as fast as those of msgpack, but less strict: for what a peer has made itself.
+# Two to three times as fast as the msgpack package, but less strict: only for data that a peer has produced.
 _encode_answer = msgspec.msgpack.Encoder().encode
 _decode_answer = msgspec.msgpack.Decoder().decode
 _CHAIN_BYTES = 16
@@ -79,9 +82,9 @@ def parse_cursor(text: str) -> Cursor:
 
 
 def check_expected(expected: str | None, cluster_id: str, epoch: int) -> None:
-    """Compare a peer with the HEADER_EXPECT of a client: a cluster ID, and optionally a space and the lowest epoch.
+    """Check that a peer's cluster and epoch are what the client expects. Raises WrongCluster, BadRequest.
 
-    Raises WrongCluster, BadRequest.
+    `expected` is the value of HEADER_EXPECT: a cluster ID, and optionally a space and the lowest acceptable epoch.
     """
     if not expected or expected == f"{cluster_id} {epoch}":
         return
@@ -147,7 +150,7 @@ def decode(data: bytes, content_type: str) -> Any:
 
 
 def encode(value: Any, *, as_msgpack: bool) -> bytes:
-    """Encode the body of an answer."""
+    """Encode a body as msgpack or JSON."""
     if not as_msgpack:
         return to_json(value)
     try:
@@ -157,7 +160,7 @@ def encode(value: Any, *, as_msgpack: bool) -> bytes:
 
 
 def decode_answer(data: bytes, content_type: str) -> Any:
-    """`decode` for the body of a peer's answer."""
+    """Decode the body of a peer's response, like `decode` but with a faster, less strict msgpack decoder."""
     if content_type.startswith(MSGPACK):
         with suppress(msgspec.DecodeError, ValueError, RecursionError, OverflowError):
             return _decode_answer(data)

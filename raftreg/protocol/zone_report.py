@@ -1,7 +1,7 @@
-"""What a gateway reports of its zone with a heartbeat. The leader keeps the last report in memory, for the console.
+"""The zone status that a gateway sends with each heartbeat. The leader keeps the latest in memory, for the console.
 
-In a request it is the query, because a peer of an older release ignores that, and would refuse unknown fields of the
-body. For the same reason unknown names are ignored here.
+An HTTP request carries the report in its query string: a peer of an older release ignores that, but would refuse
+unknown fields in the body. For the same reason, unknown parameters are ignored here.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from raftreg import errors
 
 ERRORS_CHARS_MAX = 200
 STORES_CHARS_MAX = 512
-"""Eight of the longest names. With them, the largest report still fits into a heartbeat's message."""
+"""The maximum length of `ZoneReport.stores`: eight of the longest names, which still fit into a heartbeat message."""
 FIGURE_MAX = 10**12
-"""The runway of an idle zone grows without end."""
+"""The upper limit of a reported count, rate or duration. The runway of an idle zone would grow without bound."""
 BYTES_MAX = 2**53 - 1
 _Count = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=BYTES_MAX)]
@@ -26,9 +26,11 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
 class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
-    """Named as in the gateway's status. `every_s` is the pause between heartbeats. `errors` are the names of the
-    status's errors, and `stores` those of the stores that accept data, with commas; empty if unknown. Only a group has
-    `voters`."""
+    """A summary of a gateway's status, sent with its heartbeats. The fields are named as in that status.
+
+    `every_s` is the interval between heartbeats. `errors` lists the names of the status's errors, and `stores` the data
+    stores that accept data; both are comma-separated, and empty if unknown. Only a group of gateways has `voters`.
+    """
 
     state: Annotated[str, msgspec.Meta(max_length=32)]
     every_s: _Seconds
@@ -54,7 +56,7 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
 
 
 def from_query(query: Mapping[str, str]) -> ZoneReport | None:
-    """Return the report; None if there is none. Raises BadRequest."""
+    """Parse the zone report in a heartbeat's query string; return None if there is none. Raises BadRequest."""
     if "state" not in query:
         return None
     try:

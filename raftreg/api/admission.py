@@ -47,10 +47,12 @@ class RegistryAdmission(Admission):
         if not context.config.api_tls:  # only this machine's operators reach it
             connections.identified(protocol, "local")
         # Only reads are scheduled per client. Writes wait for a commit, which they should share.
-        if is_read := request.method in _NO_FORWARD:
+        is_read = request.method in _NO_FORWARD
+        if is_read:
             await connections.turn(protocol)
         context.served += 1
-        if not self._running.take_if_free(owner := connections.owner(protocol)):
+        owner = connections.owner(protocol)
+        if not self._running.take_if_free(owner):
             refusal = errors.TooManyRequests("too many requests of this client at once (limits.requests_max)")
             return self._finish(request, _failure(context, request, refusal))
         context.running += 1
@@ -58,7 +60,8 @@ class RegistryAdmission(Admission):
             context.admit(request, route.name)
             refuse_other_sites(request, context.config)
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
-            return self._finish(request, await (handler(request) if is_read else self._at_the_leader(request, handler)))
+            response = await (handler(request) if is_read else self._at_the_leader(request, handler))
+            return self._finish(request, response)
         except ConnectionError:
             raise  # the client has disconnected
         except Exception as error:

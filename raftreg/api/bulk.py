@@ -100,7 +100,8 @@ class Bulk(Handlers):
             images, after = queries.state_chunk(context.reads.view(), after, min(_STEP_IMAGES, rows_max))
             for image in images:
                 if image["revision"] > since:
-                    rows.append(msgspec.Raw(row := msgspec.msgpack.encode(image)))
+                    row = msgspec.msgpack.encode(image)
+                    rows.append(msgspec.Raw(row))
                     size += len(row)
                 else:
                     unchanged.append(image["number"])

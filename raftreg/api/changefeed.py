@@ -282,14 +282,13 @@ class Feed:
             change = cache.get(revision + 1)
             if change is None:
                 self.check(Cursor(self._epoch, revision))
-                left = end - revision, limits.feed_chunk_bytes - size
-                changes = self._read(revision, *left, as_msgpack)
+                changes = self._read(revision, end - revision, limits.feed_chunk_bytes - size, as_msgpack)
                 rows += [(change, change.part(wanted)) for _, change in changes]
                 revision = changes[-1][0] if changes else newest
                 break
             rows.append((change, change.part(wanted)))
-            size = size + len(rows[-1][1])
-            revision = revision + 1
+            size += len(rows[-1][1])
+            revision += 1
         return rows, revision
 
     def _read(self, after: int, rows_max: int, bytes_max: int, as_msgpack: bool) -> list[tuple[int, _Change]]:
@@ -368,7 +367,8 @@ class _Consumer:
             soon = heartbeat_s / 2 if data else 0.0
             if (caught_up and behind) or now >= self.heartbeat_due - soon:
                 data += feed.heartbeat(self._revision, as_msgpack=as_msgpack)
-                self.heartbeat_due, behind = now + heartbeat_s, not caught_up
+                self.heartbeat_due = now + heartbeat_s
+                behind = not caught_up
             if data:
                 await write(data)
             if caught_up:

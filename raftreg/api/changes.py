@@ -86,7 +86,8 @@ class Changes(Handlers):
         """
         with contextlib.suppress(errors.NoQuorum, errors.Overloaded):
             await self._context.reads.barrier("linearizable")
-            if cursor.revision > (newest := self._context.feed.newest):
+            newest = self._context.feed.newest
+            if cursor.revision > newest:
                 raise errors.BadRequest(
                     f"after={cursor} is in the future: the newest change is {cursor.epoch}.{newest}. Use that of a "
                     "bootstrap, or of the last change that was read"

@@ -184,8 +184,10 @@ class Context:
         caller = self._caller(request)
         actor = caller.actor
         notes = notes_of(request)
-        notes["request_id"], notes["certificate"] = actor.get("request_id"), actor["certificate"]
-        notes["user"], notes["project"] = actor.get("user"), actor.get("project")
+        notes["request_id"] = actor.get("request_id")
+        notes["certificate"] = actor["certificate"]
+        notes["user"] = actor.get("user")
+        notes["project"] = actor.get("project")
         notes["forwarded_by"] = actor.get("peer")
         if request.method != "GET":
             actor["request_id"] = request_id(request)
@@ -220,11 +222,13 @@ class Context:
         return caller
 
     def _caller(self, request: web.Request) -> Caller:
-        (subject, issued_us), peer = self._certificate(request), None
+        subject, issued_us = self._certificate(request)
+        peer = None
         headers = request.headers
         if subject.role == "peer" and wire.HEADER_FORWARDED_SUBJECT in headers:
             self._refuse_revoked(subject, issued_us)
-            subject, peer = self._forwarded(request, subject), subject.name
+            peer = subject.name
+            subject = self._forwarded(request, subject)
             # The follower may not have applied a revocation yet.
             issued_us = number_parameter(headers, wire.HEADER_FORWARDED_ISSUED) or 0
         actor: Actor = {"certificate": f"{subject.role} {subject.name}"}
@@ -234,7 +238,8 @@ class Context:
             if header in headers:
                 actor[name] = _short(headers[header], header)
         if subject.role == "gateway":
-            actor["zone"], actor["gateway"] = subject.zone, subject.name
+            actor["zone"] = subject.zone
+            actor["gateway"] = subject.name
         elif subject.role == "operator":
             actor["admin"] = True
             self._impersonate(request, actor)
@@ -396,7 +401,8 @@ class Context:
             raise errors.BadRequest(str(invalid)) from None
         for command in unchecked:
             rights.check_command(subject, command)
-            if isinstance(key := command.get("key"), str):
+            key = command.get("key")
+            if isinstance(key, str):
                 self.check_age(key)
         try:
             with self._places_in_queue(subject.key, proposed):

@@ -152,7 +152,8 @@ class Forwarder:
 
     async def _send(self, request: web.Request, url: str, body: bytes, deadline_s: float) -> web.Response:
         headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
-        headers[wire.HEADER_HOP], headers[wire.HEADER_REQUEST_ID] = "1", request_id(request)
+        headers[wire.HEADER_HOP] = "1"
+        headers[wire.HEADER_REQUEST_ID] = request_id(request)
         headers[wire.HEADER_DEADLINE_MS] = str(max(1, int(deadline_s * 1000)))
         if self._context.config.api_tls:
             caller = self._context.caller(request)

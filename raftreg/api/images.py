@@ -117,7 +117,8 @@ class Images:
         """Respond with the image that the path names: {"image": image}."""
         ref = reference(request)
         view = await self._context.view(request)
-        if len(ref) == 1 and (row := queries.live_row(view, ref)) and len(row) <= _SHOWN_ROW_BYTES_MAX:
+        row = queries.live_row(view, ref) if len(ref) == 1 else None
+        if row and len(row) <= _SHOWN_ROW_BYTES_MAX:
             as_msgpack = wants_msgpack(request)
             return self._context.encoded(_shown(row, as_msgpack), as_msgpack)
         image = queries.get_image(view, ref)

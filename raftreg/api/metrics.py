@@ -179,12 +179,16 @@ def of_ids(ids: Document) -> Iterator[Metric]:
     text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
     yield readings("raftreg_ids_remaining", text, "limit", ids["remaining"])
     per_day = ids["per_day"]
-    runways_s = {
-        limit: None if per_day is None else left / per_day * _DAY_S if per_day else math.inf
-        for limit, left in ids["remaining"].items()
-    }
+    runways_s = {limit: _runway_s(left, per_day) for limit, left in ids["remaining"].items()}
     text = "How long the image numbers last at the rate of the last day; NaN: too few samples yet."
     yield readings("raftreg_ids_runway_seconds", text, "limit", runways_s)
+
+
+def _runway_s(remaining: int, per_day: float | None) -> float | None:
+    """Return how long the remaining IDs last at a daily rate, or None if the rate is unknown."""
+    if per_day is None:
+        return None
+    return remaining / per_day * _DAY_S if per_day else math.inf
 
 
 def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[Metric]:
@@ -227,14 +231,17 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     from_h = 0
     for one in sums["ages"] if sums else ():
         to_h = (one["max_s"] or 0) // 3600
-        ages[f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"], from_h = one["servers"], to_h
+        label = f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"
+        ages[label] = one["servers"]
+        from_h = to_h
     text = "Servers whose newest backup in another zone has an age in this range."
     yield readings("raftreg_servers_by_copy_age", text, "age", ages)
 
 
 def of_base_images(counted: BaseImages | None) -> Iterator[Metric]:
     """Yield the metrics of the distribution of base images, from `raftreg.peer.census.count_base_images`."""
-    images, owed = (counted.report["images"], list(counted.report["owed"].items())) if counted else ([], [])
+    images = counted.report["images"] if counted else []
+    owed = list(counted.report["owed"].items()) if counted else []
     complete = sum(image["complete"] for image in images)
     left_out = counted.report["left_out"] if counted else 0
     states = {"complete": complete, "incomplete": len(images) - complete, "left_out": left_out}

@@ -108,7 +108,9 @@ class Relay:
         """
         while self._pending:
             await asyncio.sleep(min(SUMMARY_EVERY_S, self._lease_s / 20))
-            pending, self._pending, began = iter(self._pending.items()), {}, time.monotonic()
+            pending = iter(self._pending.items())
+            self._pending = {}
+            began = time.monotonic()
             try:
                 while part := list(islice(pending, SUMMARY_ROWS_MAX)):
                     now = time.monotonic()

@@ -32,7 +32,9 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
         _, report = leases.heard(zone)
         if report is None or not report.stores or not zones[zone]["live"]:
             unknown.append(zone)
-        elif store not in (stores := report.stores.split(",")):
+            continue
+        stores = report.stores.split(",")
+        if store not in stores:
             lacking.append(f"zone {zone} has no store {store}, only {', '.join(stores)}")
     warnings = []
     if lacking:
@@ -68,9 +70,12 @@ def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
     ring = sorted(name for name, zone in zones.items() if any(one["endpoint"] for one in zone["gateways"].values()))
     if "from_zones" not in rule or not ring:
         return ring
-    steps = range(rule["copies"] - 1)
-    following = ((home, ring[(bisect_right(ring, home) + n) % len(ring)]) for home in rule["from_zones"] for n in steps)
-    return sorted({zone for home, zone in following if zone != home})
+    targets = set()
+    for home in rule["from_zones"]:
+        first = bisect_right(ring, home)
+        successors = {ring[(first + step) % len(ring)] for step in range(rule["copies"] - 1)}
+        targets |= successors - {home}
+    return sorted(targets)
 
 
 def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[str]:
@@ -82,7 +87,8 @@ def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[
     targets = rule.get("to_zones", [])
     for name in dict.fromkeys((*rule.get("from_zones", ()), *targets)):
         if name not in zones:
-            advice = f"did you mean {near}?" if (near := nearest(name, zones)) else "`raftreg zone list` has all zones"
+            similar = nearest(name, zones)
+            advice = f"did you mean {similar}?" if similar else "`raftreg zone list` has all zones"
             raise errors.NotFound(f"zone {name} is not registered; {advice}", code="zone_not_found", zone=name)
         if retired := zones[name].get("retired"):
             effect = "it takes no copies" if name in targets else "no new backup is from there"

@@ -91,7 +91,8 @@ class Servers(Handlers):
         )
         if unknown := [state for state in wanted.states if state not in ALL_STATES]:
             raise errors.BadRequest(f"state must be one of {', '.join(ALL_STATES)}, not {unknown[0][:40]!r}")
-        if not re.fullmatch("([0-9a-f]{2}){0,32}", after := query.get("after", "")):
+        after = query.get("after", "")
+        if not re.fullmatch("([0-9a-f]{2}){0,32}", after):
             raise errors.BadRequest("after must be the `next` of the page before")
         rows_max = context.page_rows(request)
         await self._view(request)

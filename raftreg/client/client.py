@@ -31,15 +31,8 @@ from raftreg.credentials import certificates
 from raftreg.protocol.feed_filter import FeedFilter
 
 __all__ = ["Client", "Document", "FeedFilter", "Ref", "client_ssl_context", "new_key"]
-__all__ += [
-    "AppliedState",
-    "BlockPage",
-    "History",
-    "ImagePage",
-    "Lease",
-    "ProjectPage",
-    "ServerPage",
-]  # what methods return
+# The types that the methods return.
+__all__ += ["AppliedState", "BlockPage", "History", "ImagePage", "Lease", "ProjectPage", "ServerPage"]
 
 
 def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls.SSLContext:

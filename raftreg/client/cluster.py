@@ -78,7 +78,8 @@ class ClusterRequests(Requests):
         asked = [*self.endpoints, *more]
         silent = [one for one in asked if isinstance(answers[one.url], errors.Indefinite)]
         # A peer may have several URLs. Report the first that responds, or else the last that the registry named.
-        chosen = {one.name or one.url: one for one in (*silent, *(one for one in asked[::-1] if one not in silent))}
+        responding = [endpoint for endpoint in asked if endpoint not in silent]
+        chosen = {one.name or one.url: one for one in (*silent, *responding[::-1])}
         return {
             one.url: answers[one.url]
             for one in asked

@@ -118,7 +118,9 @@ class Endpoints:
         moved = {name for name, how, _ in placed if how == "="}
         known = {endpoint.url: endpoint for endpoint in (*self._configured, *self._all)}
         kept = [endpoint for endpoint in self._configured if endpoint.name not in moved]
-        for name, url in ((name, url) for name, how, url in placed if how):
+        for name, how, url in placed:
+            if not how:
+                continue
             endpoint = known.get(url.rstrip("/")) or Endpoint(url.rstrip("/"))
             endpoint.name = name
             kept.append(endpoint)
@@ -214,7 +216,8 @@ class Endpoints:
         """Record a measured round-trip time."""
         known = endpoint.rtt_s
         endpoint.rtt_s = rtt_s if known is None or rtt_s < known else known + (rtt_s - known) * RISE
-        endpoint.failures, endpoint.measure_at = 0, self._clock() + self._stretched(MEASURED_S)
+        endpoint.failures = 0
+        endpoint.measure_at = self._clock() + self._stretched(MEASURED_S)
         self.answered(endpoint)
 
     def _stretched(self, delay_s: float) -> float:
@@ -223,7 +226,8 @@ class Endpoints:
 
     def outdated(self, endpoint: Endpoint) -> None:
         """Record that the endpoint responds but has no leader, so that reads prefer other endpoints."""
-        endpoint.rtt_s, endpoint.measure_at = None, self._clock() + self._stretched(UNHEALTHY_S)
+        endpoint.rtt_s = None
+        endpoint.measure_at = self._clock() + self._stretched(UNHEALTHY_S)
         self.answered(endpoint)
 
     def answered(self, endpoint: Endpoint) -> None:
@@ -235,7 +239,8 @@ class Endpoints:
         """Record a failure: avoid the endpoint for a while."""
         now = self._clock()
         rest_s = min(UNHEALTHY_S * 2**endpoint.failures, REST_MAX_S)
-        endpoint.unhealthy_until, endpoint.measure_at = now + UNHEALTHY_S, now + self._stretched(rest_s)
+        endpoint.unhealthy_until = now + UNHEALTHY_S
+        endpoint.measure_at = now + self._stretched(rest_s)
         endpoint.failures = min(endpoint.failures + 1, 16)
         endpoint.rtt_s = None
         endpoint.answers = False

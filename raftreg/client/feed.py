@@ -159,9 +159,8 @@ class FeedRequests(Requests):
                     raise
             except errors.WrongEpoch as error:
                 outdated.add(endpoint.url)
-                if error.details.get("epoch", 0) >= feed.cursor.epoch or all(
-                    reader.url in outdated for reader in self.endpoints.readers()
-                ):
+                is_cursor_outdated = error.details.get("epoch", 0) >= feed.cursor.epoch
+                if is_cursor_outdated or all(reader.url in outdated for reader in self.endpoints.readers()):
                     raise
             except (*_ELSEWHERE, aiohttp.ClientError, ConnectionError, TimeoutError) as error:
                 endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)

@@ -54,7 +54,8 @@ class HeartbeatSocket:
         Does nothing if a WebSocket exists, or if the delay before reopening has not passed.
         """
         if (self._keeping is None or self._keeping.done()) and time.monotonic() >= self._open_at:
-            self._url, self._open_at = url, time.monotonic() + REOPEN_S
+            self._url = url
+            self._open_at = time.monotonic() + REOPEN_S
             self._unwanted.clear()
             self._keeping = asyncio.create_task(self._keep(session, url, headers))
 

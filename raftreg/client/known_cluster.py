@@ -32,7 +32,8 @@ class KnownCluster:
         epoch = headers.get(wire.HEADER_EPOCH, "")
         if cluster_id and epoch.isdecimal() and (cluster_id, int(epoch)) != (self.cluster_id, self.epoch):
             wire.check_expected(self.headers.get(wire.HEADER_EXPECT), cluster_id, int(epoch))
-            self.cluster_id, self.epoch = cluster_id, int(epoch)
+            self.cluster_id = cluster_id
+            self.epoch = int(epoch)
 
     def check_ids(self, first: int, highest_before: int) -> None:
         """Check that newly allocated IDs are above `highest_before`, the highest ID known before the request.

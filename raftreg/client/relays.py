@@ -52,7 +52,10 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
     Returns None if no peer relays it. The caller must then try the leader, since only the leader's refusal is final.
     """
     ends = time.monotonic() + deadline_s
-    while (endpoint := _next_relay(client)) is not None and (left_s := ends - time.monotonic()) > 0:
+    while (endpoint := _next_relay(client)) is not None:
+        left_s = ends - time.monotonic()
+        if left_s <= 0:
+            break
         try:
             lease = await client.once(heartbeat, endpoint, left_s)
         except errors.RegistryError as error:
@@ -84,6 +87,7 @@ def _next_relay(client: Requests) -> Endpoint | None:
         is_measured = one.rtt_s is not None and one.name != endpoints.leader
         return is_measured and one.relays_at <= now and not (one.is_observer and client.misses_voters)
 
-    if may_relay(nearest := client.nearest()):
+    nearest = client.nearest()
+    if may_relay(nearest):
         return nearest
     return min(filter(may_relay, endpoints), key=lambda one: one.rank, default=None)

@@ -296,7 +296,8 @@ class Requests:
                 if not self._elsewhere(endpoint, error, near):
                     raise self._given_up(last, attempt, ever_sent) from None
             except errors.WrongCluster as error:
-                last, ever_sent = error, ever_sent or attempt.sent
+                last = error
+                ever_sent = ever_sent or attempt.sent
                 error.definite = attempt.method == "GET" or not ever_sent
                 strangers.add(endpoint.url)
                 self.endpoints.avoid(endpoint)
@@ -315,7 +316,8 @@ class Requests:
                 stalls = 1 if attempt.message is not None else STALLS_PER_DEADLINE
                 deadline = max(deadline, began + stalls * self.paths[address_of(endpoint.url)].stall_s)
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
-            if asked.issuperset(one.url for one in (self.endpoints.readers() if near else self.endpoints.voters())):
+            candidates = self.endpoints.readers() if near else self.endpoints.voters()
+            if asked.issuperset(one.url for one in candidates):
                 asked.clear()
                 delay = backoff.next_s()
             if time.monotonic() + delay + ATTEMPT_MIN_S >= deadline:
@@ -466,7 +468,8 @@ class Requests:
         self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str], timeout: RequestTimeout
     ) -> Document:
         url = endpoint.url + attempt.path
-        if attempt.message is not None and (short := await self._heartbeats.ask(url, attempt.message)) is not None:
+        short = None if attempt.message is None else await self._heartbeats.ask(url, attempt.message)
+        if short is not None:
             self._heard(endpoint, short.headers)
             attempt.answered.update(short.headers)
             return short.lease
@@ -581,7 +584,9 @@ def query_of(params: Mapping[str, Any] | None) -> list[tuple[str, str]] | None:
 
 
 def _text(value: Any) -> str:
-    return ("true" if value else "false") if isinstance(value, bool) else str(value)
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value)
 
 
 def error_of(answer: aiohttp.ClientResponse, data: bytes) -> errors.RegistryError:

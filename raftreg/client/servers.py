@@ -116,7 +116,6 @@ class ServerRequests(Requests):
         zone, for zones that share storage with any other zone, and for the zones in `others`.
         """
         body = {"places": places, "others": others}
-        found: dict[str, Places] = (await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True))[
-            "zones"
-        ]
-        return found
+        answer = await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True)
+        by_zone: dict[str, Places] = answer["zones"]
+        return by_zone

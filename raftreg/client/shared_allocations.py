@@ -54,7 +54,8 @@ class SharedAllocations:
     def close(self) -> None:
         """Fail the allocations that still wait, and cancel the shared request in flight."""
         while self._waiting:
-            if not (result := self._waiting.popleft()[2]).done():
+            _, _, result = self._waiting.popleft()
+            if not result.done():
                 result.set_exception(_not_sent("the client was closed"))
         if self._request is not None:
             self._request.cancel()

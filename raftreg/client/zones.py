@@ -158,7 +158,8 @@ class ZoneRequests(Requests):
             )
             if (lease := await relayed(self, attempt, deadline_s)) is not None:
                 return cast(Lease, lease | {"state": _state(answered)})
-            if (deadline_s := deadline_s - (time.monotonic() - began)) <= 0:
+            deadline_s -= time.monotonic() - began
+            if deadline_s <= 0:
                 raise errors.Unreachable("no answer in time")
         document = await self.request(
             "POST",

@@ -25,7 +25,7 @@ from raftreg.protocol import wire
 logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
 
 _NO_FORWARD = frozenset({"GET", "HEAD"})
-_CHANGE_NOTHING = [
+_READ_ONLY_POSTS = [
     f"{wire.PREFIX}/{path}"
     for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat", "heartbeats")
 ] + [f"{wire.PREFIX}/zones/{{zone}}/standings"]
@@ -35,7 +35,7 @@ class RegistryAdmission(Admission):
     """The middleware around every API handler: it limits and authorizes requests, forwards writes, and maps errors."""
 
     def __init__(self, context: Context, forwarder: Forwarder, answers: Answers) -> None:
-        super().__init__("registry", answers, context.metrics.requests, reads=_CHANGE_NOTHING)
+        super().__init__("registry", answers, context.metrics.requests, reads=_READ_ONLY_POSTS)
         self._context = context
         self._forwarder = forwarder
         self._running = Shares(context.limits.requests_max)
@@ -54,18 +54,18 @@ class RegistryAdmission(Admission):
         owner = connections.owner(protocol)
         if not self._running.take_if_free(owner):
             refusal = errors.TooManyRequests("too many requests of this client at once (limits.requests_max)")
-            return self._finish(request, _failure(context, request, refusal))
+            return self._finish(request, _error_response(context, request, refusal))
         context.running += 1
         try:
             context.admit(request, route.name)
             refuse_other_sites(request, context.config)
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
-            response = await (handler(request) if is_read else self._at_the_leader(request, handler))
+            response = await (handler(request) if is_read else self._handle_or_forward(request, handler))
             return self._finish(request, response)
         except ConnectionError:
             raise  # the client has disconnected
         except Exception as error:
-            return self._finish(request, _failure(context, request, _own_error(context, request, error)))
+            return self._finish(request, _error_response(context, request, _to_registry_error(context, request, error)))
         finally:
             self._running.give_back(owner)
             context.running -= 1
@@ -73,7 +73,7 @@ class RegistryAdmission(Admission):
 
     def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         refusal = errors.TooManyRequests("too many answers that were not read (limits.answers_max_bytes)")
-        return _failure(self._context, request, refusal)
+        return _error_response(self._context, request, refusal)
 
     def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         if response.prepared:
@@ -84,7 +84,7 @@ class RegistryAdmission(Admission):
             compress_response(response)
         return response
 
-    async def _at_the_leader(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _handle_or_forward(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a write at this peer, or forward it to the leader.
 
         A write that finds no leader was surely not applied. It is retried with the next leader, until a deadline that
@@ -92,33 +92,37 @@ class RegistryAdmission(Admission):
         """
         leadership = self._context.leadership
         forwarder = self._forwarder
-        hopped = wire.HEADER_HOP in request.headers
+        was_forwarded = wire.HEADER_HOP in request.headers
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
-        until = NO_PATIENCE if hopped else leadership.patience()
-        PATIENCE.set(until)
+        deadline = NO_PATIENCE if was_forwarded else leadership.patience()
+        PATIENCE.set(deadline)
         while True:
             version = leadership.version
             try:
                 return await handler(request)
             except errors.NotLeader as not_leader:
-                here = not_leader
+                refusal = not_leader
             try:
-                return await forwarder.forward(request, here)
+                return await forwarder.forward(request, refusal)
             except (errors.NotLeader, errors.NoQuorum):
-                if hopped or not forwarder.reaches(here.leader) or not await leadership.changed(version, until):
+                if (
+                    was_forwarded
+                    or not forwarder.reaches(refusal.leader)
+                    or not await leadership.changed(version, deadline)
+                ):
                     raise
 
 
-def _own_error(context: Context, request: web.Request, error: Exception) -> errors.RegistryError:
+def _to_registry_error(context: Context, request: web.Request, error: Exception) -> errors.RegistryError:
     if isinstance(error, errors.RegistryError):
         return error
     if isinstance(error, web.HTTPException):
-        return _translated(context, request, error)
+        return _translate_http_error(context, request, error)
     logger.error("%s %s failed (%s)", request.method, request.path, request_id(request), exc_info=error)
     return errors.InternalError(f"{type(error).__name__}; the log of peer {context.peer_name} has the details")
 
 
-def _translated(context: Context, request: web.Request, http: web.HTTPException) -> errors.RegistryError:
+def _translate_http_error(context: Context, request: web.Request, http: web.HTTPException) -> errors.RegistryError:
     """Translate an HTTP exception of aiohttp into the corresponding registry error."""
     if http.status == 413:
         return errors.TooLarge(f"the body is larger than {context.limits.body_bytes_max} bytes; send several requests")
@@ -137,7 +141,7 @@ class _MethodNotAllowed(errors.RegistryError):
     http_status = 405
 
 
-def _failure(context: Context, request: web.Request, error: errors.RegistryError) -> web.Response:
+def _error_response(context: Context, request: web.Request, error: errors.RegistryError) -> web.Response:
     note(request, code=error.code, reason=error.message)
     headers = {}
     if error.http_status in (429, 503):

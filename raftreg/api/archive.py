@@ -15,7 +15,7 @@ from raftreg.state import archived, history
 from raftreg.state.archived import Remains
 from raftreg.state.schema import ImageRef, Tombstone
 
-_OF_DELETED = ("uuid", "version", "revision", "deleted_at")
+_DELETION_DETAILS = ("uuid", "version", "revision", "deleted_at")
 
 
 class Archive:
@@ -66,7 +66,7 @@ class Archive:
             if record := await self._keeper.record(remains.number):
                 known = dict(record.tombstone)
         named = " and ".join(f"{kind} {value}" for kind, value in ref.items())
-        details: Document = {name: known.get(name) for name in _OF_DELETED}
+        details: Document = {name: known.get(name) for name in _DELETION_DETAILS}
         message = f"the image with {named} was deleted"
         return errors.ImageDeleted(message, deleted=True, number=remains.number, holders=[], **details)
 

@@ -49,30 +49,30 @@ def checked(value: object, kind: type[_Body]) -> _Body:
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
-        raise errors.BadRequest(_explained(str(error), kind)) from None
+        raise errors.BadRequest(_explain(str(error), kind)) from None
 
 
-def _explained(message: str, kind: type[Body]) -> str:
+def _explain(message: str, kind: type[Body]) -> str:
     """Rewrite a validation message of msgspec for API users, with the field's full name and its problem."""
-    place = ""
-    if found := _PLACE.fullmatch(message):
-        message, key, place = found.groups()
+    path = ""
+    if match := _PLACE.fullmatch(message):
+        message, key, path = match.groups()
         if key is not None:
-            return f"the keys of {place or 'the body'} must be strings"
-    if found := _UNKNOWN.fullmatch(message):
-        known = "" if place else f"; known are {', '.join(kind.__struct_fields__)}"
-        return f"unknown field {_joined(place, found[1][:80])!r}{known}"
-    if found := _MISSING.fullmatch(message):
-        return f"{_joined(place, found[1])} is missing"
-    if found := _KIND.fullmatch(message):
-        wanted = [_KINDS.get(name, name) for name in found[1].split(" | ") if name != "null"]
-        return f"{place or 'the body'} must be {' or '.join(wanted)}, not {_got(found[2])}"
-    return f"{place or 'the body'}: {message}"
+            return f"the keys of {path or 'the body'} must be strings"
+    if match := _UNKNOWN.fullmatch(message):
+        known = "" if path else f"; known are {', '.join(kind.__struct_fields__)}"
+        return f"unknown field {_field_path(path, match[1][:80])!r}{known}"
+    if match := _MISSING.fullmatch(message):
+        return f"{_field_path(path, match[1])} is missing"
+    if match := _KIND.fullmatch(message):
+        wanted = [_KINDS.get(name, name) for name in match[1].split(" | ") if name != "null"]
+        return f"{path or 'the body'} must be {' or '.join(wanted)}, not {_describe_type(match[2])}"
+    return f"{path or 'the body'}: {message}"
 
 
-def _got(kind: str) -> str:
+def _describe_type(kind: str) -> str:
     return "a boolean" if kind == "bool" else _KINDS.get(kind, kind)
 
 
-def _joined(place: str, name: str) -> str:
+def _field_path(place: str, name: str) -> str:
     return f"{place}.{name}" if place else name

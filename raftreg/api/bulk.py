@@ -73,11 +73,11 @@ class Bulk(Handlers):
         size = 0
         rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
         rows_max = _rows_max(request, PAGE_IMAGES_MAX)
-        for place, key in _keys(view, parts):
+        for position, key in _keys(view, parts):
             rows.append(wire.encode(read_image(view, COMPACT.number(key)), as_msgpack=as_msgpack))
             size += len(rows[-1])
             if len(rows) == rows_max or size >= context.limits.page_bytes_max:
-                rest |= {"done": place, "after": key.hex()}
+                rest |= {"done": position, "after": key.hex()}
                 break
         return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
@@ -121,8 +121,8 @@ def _rows_max(request: web.Request, most: int) -> int:
 
 def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
     """Yield the index keys that match the parts of a selection, each as (position of its part, key)."""
-    for place, part in enumerate(parts):
+    for position, part in enumerate(parts):
         start = bytes.fromhex(part.after) + b"\x00"
         for prefix in COMPACT.lists(view, part.scope, part.value):
             for key, _ in view.scan(max(prefix, start), prefix + b"\xff"):
-                yield place, key
+                yield position, key

@@ -85,7 +85,7 @@ class _Change:
         return self.whole if self.after is None else self.gone
 
 
-class _Encoded:
+class _ChangeCache:
     """A cache of encoded changes by revision, limited to `bytes_max`. The oldest entries are evicted first."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -115,13 +115,13 @@ class Feed:
         self._consumers: set[_Consumer] = set()
         # Consumers that are woken for each change. The others (`quiet`) get changes with their heartbeats.
         self._prompt: set[_Consumer] = set()
-        self._places = Shares(limits.feed_consumers_max)
-        self._encoded = {as_msgpack: _Encoded(limits.feed_encoded_max_bytes // 2) for as_msgpack in (False, True)}
+        self._slots = Shares(limits.feed_consumers_max)
+        self._encoded = {as_msgpack: _ChangeCache(limits.feed_encoded_max_bytes // 2) for as_msgpack in (False, True)}
         self._newest: int | None = None
         # The last chunk for each encoding and filter: consumers that are up to date all get the same.
         self._latest: dict[tuple[bool, FeedFilter], tuple[int, bytes, int, set[str | None]]] = {}
         self.catching_up = asyncio.Semaphore(_CATCHING_UP_AT_ONCE)
-        self._news = False
+        self._has_new_changes = False
         self._waking: asyncio.Task[None] | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self._closing = False
@@ -142,14 +142,14 @@ class Feed:
         """Schedule waking the consumers, because log entries were applied. Returns at once."""
         self._newest = None
         self._latest.clear()
-        self._news = True
+        self._has_new_changes = True
         if self._waking is None and self._prompt:
             self._waking = asyncio.get_running_loop().create_task(self._wake())
 
     async def _wake(self) -> None:
         """Wake some consumers at a time, at a limited rate. Many consumers thus get several changes in one write."""
-        while self._news:
-            self._news = False
+        while self._has_new_changes:
+            self._has_new_changes = False
             consumers = list(self._prompt)
             for first in range(0, len(consumers), _WOKEN_AT_ONCE):
                 woken = consumers[first : first + _WOKEN_AT_ONCE]
@@ -190,7 +190,7 @@ class Feed:
 
     def admit(self, caller: str) -> None:
         """Check that the caller may open another feed connection, and raise TooManyRequests if not."""
-        if not self._places.free_for(caller):
+        if not self._slots.free_for(caller):
             raise errors.TooManyRequests(
                 f"this peer has {self.consumers} feed consumers, and no place for another one of {caller} "
                 "(limits.feed_consumers_max); use another peer"
@@ -215,7 +215,7 @@ class Feed:
         Raises TooManyRequests, and what `write` raises.
         """
         self.admit(caller)
-        self._places.take(caller)
+        self._slots.take(caller)
         consumer = _Consumer(self, after.revision, as_msgpack, wanted, own)
         self._consumers.add(consumer)
         if not wanted.quiet:
@@ -229,7 +229,7 @@ class Feed:
         finally:
             self._consumers.discard(consumer)
             self._prompt.discard(consumer)
-            self._places.give_back(caller)
+            self._slots.give_back(caller)
 
     @property
     def closing(self) -> bool:
@@ -248,7 +248,7 @@ class Feed:
         rows, revision = self._chunk(after, as_msgpack, wanted)
         authors = {change.author for change, _ in rows} - {None}
         if own in authors:
-            return self._brief(rows, after, own, as_msgpack), revision
+            return self._collapse_own_changes(rows, after, own, as_msgpack), revision
         data = b"".join([part for _, part in rows])
         if len(data) <= _LATEST_BYTES_MAX:
             if len(self._latest) >= _LATEST_MAX:
@@ -256,7 +256,9 @@ class Feed:
             self._latest[as_msgpack, wanted] = after, data, revision, authors
         return data, revision
 
-    def _brief(self, rows: list[tuple[_Change, bytes]], revision: int, own: str | None, as_msgpack: bool) -> bytes:
+    def _collapse_own_changes(
+        self, rows: list[tuple[_Change, bytes]], revision: int, own: str | None, as_msgpack: bool
+    ) -> bytes:
         """Join the rows' messages, replacing each run of changes by the gateway `own` with one "own" message."""
         parts: list[bytes] = []
         for is_own, group in groupby(rows, lambda row: row[0].author == own and row[1] is row[0].whole):

@@ -103,7 +103,7 @@ class Console:
         counts = queries.counts(view)
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
         if len(zones) > ZONES_MAX:
-            zones = self._worst(view, zones)
+            zones = self._zones_to_show(view, zones)
         after = max(0, counts["revision"] - CHANGES_MAX)
         changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
         document = {
@@ -120,7 +120,7 @@ class Console:
         }
         return context.answer(request, document)
 
-    def _worst(self, view: View, zones: list[Zone]) -> list[Zone]:
+    def _zones_to_show(self, view: View, zones: list[Zone]) -> list[Zone]:
         """Return the `ZONES_MAX` zones that the console should show, unhealthy zones first.
 
         Unhealthy or retired zones that a replication rule names precede all others, because the page derives a rule's
@@ -130,12 +130,12 @@ class Console:
         named = {zone for rule in rules for zone in (*rule.get("from_zones", ()), *rule.get("to_zones", ()))}
 
         def rank(zone: Zone) -> int:
-            is_well = self._is_well(view, zone)
-            return -1 if zone["zone"] in named and (not is_well or "retired" in zone) else is_well
+            is_healthy = self._is_healthy(view, zone)
+            return -1 if zone["zone"] in named and (not is_healthy or "retired" in zone) else is_healthy
 
         return sorted(zones, key=rank)[:ZONES_MAX]
 
-    def _is_well(self, view: View, zone: Zone) -> bool:
+    def _is_healthy(self, view: View, zone: Zone) -> bool:
         if not zone["live"] or doubts_of(view, zone["zone"])["problem"]:
             return "retired" in zone
         silent_s, report = self._context.leases.heard(zone["zone"])

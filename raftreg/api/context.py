@@ -111,7 +111,7 @@ class Caller:
 
 CALLER = web.RequestKey("caller", Caller)
 # The memory reserved for the request's body: the caller that is charged, and the number of bytes.
-_ROOM = web.RequestKey("room", tuple[str, int])
+_BODY_MEMORY = web.RequestKey("room", tuple[str, int])
 _BODY = web.RequestKey("body", bytes)
 
 
@@ -143,7 +143,7 @@ class Context:
     decoding: Decoding = field(default_factory=Decoding)
     _bodies: Shares = field(init=False)
     _proposals: Shares = field(init=False)
-    _lasting: set[asyncio.Transport] = field(default_factory=set)
+    _long_lived: set[asyncio.Transport] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._bodies = Shares(self.limits.bodies_max_bytes)
@@ -157,7 +157,7 @@ class Context:
         """Mark the peer as stopping, and end the long-lived requests: changefeeds and WebSockets."""
         self.stopping = True
         self.feed.close()
-        for transport in list(self._lasting):
+        for transport in list(self._long_lived):
             transports.abort(transport)
 
     @contextmanager
@@ -166,11 +166,11 @@ class Context:
         transport = request.transport
         if transport is None:
             raise ConnectionResetError("the client has gone")
-        self._lasting.add(transport)
+        self._long_lived.add(transport)
         try:
             yield
         finally:
-            self._lasting.discard(transport)
+            self._long_lived.discard(transport)
             transports.abort(transport)
 
     # -- the request ----------------------------------------------------------------------------------------------
@@ -228,7 +228,7 @@ class Context:
         if subject.role == "peer" and wire.HEADER_FORWARDED_SUBJECT in headers:
             self._refuse_revoked(subject, issued_us)
             peer = subject.name
-            subject = self._forwarded(request, subject)
+            subject = self._original_caller(request, subject)
             # The follower may not have applied a revocation yet.
             issued_us = number_parameter(headers, wire.HEADER_FORWARDED_ISSUED) or 0
         actor: Actor = {"certificate": f"{subject.role} {subject.name}"}
@@ -236,7 +236,7 @@ class Context:
             actor["peer"] = peer
         for name, header in _ACTOR_HEADERS:
             if header in headers:
-                actor[name] = _short(headers[header], header)
+                actor[name] = _check_actor_header(headers[header], header)
         if subject.role == "gateway":
             actor["zone"] = subject.zone
             actor["gateway"] = subject.name
@@ -256,7 +256,7 @@ class Context:
             raise errors.Forbidden("the certificate has no role; use one that `raftreg init` made")
         return connection.subject, connection.issued_us
 
-    def _forwarded(self, request: web.Request, peer: Subject) -> Subject:
+    def _original_caller(self, request: web.Request, peer: Subject) -> Subject:
         """Return the original caller of a request that `peer` has forwarded.
 
         Only voters are trusted with this, since they could write to the log anyway. The request must be marked so that
@@ -274,7 +274,7 @@ class Context:
             return
         for name, header in _ORIGIN_HEADERS:
             if header in request.headers:
-                actor[name] = _short(request.headers[header], header)
+                actor[name] = _check_actor_header(request.headers[header], header)
                 actor.pop("admin", None)
 
     async def body(self, request: web.Request, kind: type[AnyBody], *, optional: bool = False) -> AnyBody:
@@ -303,12 +303,12 @@ class Context:
             return b""
         max_bytes = self.limits.body_bytes_max
         is_compressed = compressed.is_compressed(request)
-        self._take_room(request, min(request.content_length or max_bytes, max_bytes))
+        self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
         data = arrived(request) or await self._receive(request)
         if is_compressed:
-            self._take_room(request, max_bytes)
+            self._reserve_body_memory(request, max_bytes)
             data = compressed.unpack_body(data, max_bytes)
-            self._take_room(request, len(data))
+            self._reserve_body_memory(request, len(data))
         request._state[_BODY] = data
         return data
 
@@ -320,7 +320,7 @@ class Context:
                 f"{wire.BODY_TIMEOUT} (limits.body_max_s, limits.transfer_bytes_per_s_min); send it again"
             ) from None
 
-    def _take_room(self, request: web.Request, size: int) -> None:
+    def _reserve_body_memory(self, request: web.Request, size: int) -> None:
         """Reserve `size` bytes of the caller's memory budget for the request's body, until `free_room`.
 
         Replaces the request's earlier reservation. Raises TooManyRequests.
@@ -330,12 +330,12 @@ class Context:
         if not self._bodies.free_for(caller, size):
             raise errors.TooManyRequests("too many large requests of this client at once (limits.bodies_max_bytes)")
         self._bodies.take(caller, size)
-        request._state[_ROOM] = caller, size
+        request._state[_BODY_MEMORY] = caller, size
 
     def free_room(self, request: web.Request) -> None:
         """Release the memory reserved for the request's body, once the request has ended or no longer needs it."""
-        if _ROOM in request._state:  # `in request` is slow for a missing key
-            self._bodies.give_back(*request._state.pop(_ROOM))
+        if _BODY_MEMORY in request._state:  # `in request` is slow for a missing key
+            self._bodies.give_back(*request._state.pop(_BODY_MEMORY))
 
     def deadline_s(self, request: web.Request) -> float:
         """Return the seconds that a write may take: the caller's deadline header up to a limit, or else the default."""
@@ -356,7 +356,7 @@ class Context:
         if not 0 < len(key.encode("utf-8", "replace")) <= self.limits.idempotency_key_bytes_max:
             raise errors.BadRequest(f"{wire.HEADER_KEY} must have 1 to {self.limits.idempotency_key_bytes_max} bytes")
         self.check_age(key)
-        return _utf8(key, wire.HEADER_KEY)
+        return _check_utf8(key, wire.HEADER_KEY)
 
     def check_age(self, key: str) -> None:
         """Reject an idempotency key with Conflict if its timestamp is so old that its result is no longer stored."""
@@ -405,7 +405,7 @@ class Context:
             if isinstance(key, str):
                 self.check_age(key)
         try:
-            with self._places_in_queue(subject.key, proposed):
+            with self._reserve_queue_slots(subject.key, proposed):
                 results = await self.proposer.propose(
                     proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
                 )
@@ -416,7 +416,7 @@ class Context:
         _note_results(request, results)
         return results
 
-    def _places_in_queue(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
+    def _reserve_queue_slots(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
         """Count commands towards the caller's share of the queue of proposals. Raises Overloaded."""
         places = min(sum(map(weight_of, proposed)), self._proposals.total)
         if not self._proposals.free_for(caller, places):
@@ -545,13 +545,13 @@ def wants_msgpack(request: web.Request) -> bool:
     return accept == "*/*" and headers.get("Content-Type", "").startswith(wire.MSGPACK)
 
 
-def _short(value: str, header: str) -> str:
+def _check_actor_header(value: str, header: str) -> str:
     if len(value) > _ACTOR_BYTES_MAX:
         raise errors.BadRequest(f"{header} has more than {_ACTOR_BYTES_MAX} characters")
-    return _utf8(value, header)
+    return _check_utf8(value, header)
 
 
-def _utf8(value: str, header: str) -> str:
+def _check_utf8(value: str, header: str) -> str:
     """Return a header's value, or raise BadRequest if it is not valid UTF-8.
 
     aiohttp decodes invalid bytes as surrogates, which could not be encoded later.

@@ -84,20 +84,20 @@ class Deletions(Handlers):
             raise errors.BadRequest(f"each key is a text of 1 to {NAME_CHARS_MAX} characters")
         view = await context.view(request)
         if read_head(view).is_first_release:
-            return context.answer(request, {"images": await self._searched(keys)})
+            return context.answer(request, {"images": await self._scan_for_owners(keys)})
         return context.answer(request, {"images": [queries.image_with_data(view, key) for key in keys]})
 
-    async def _searched(self, keys: list[str]) -> list[DataOwner | None]:
+    async def _scan_for_owners(self, keys: list[str]) -> list[DataOwner | None]:
         """Find the image that owns each data key by scanning all images, for a state without the index of data keys."""
-        found: dict[str, DataOwner | None] = dict.fromkeys(keys)
+        owners: dict[str, DataOwner | None] = dict.fromkeys(keys)
         after: int | None = 0
         while after is not None:
             images, after = queries.state_chunk(self._context.reads.view(), after, _STEP_IMAGES)
             for image in images:
-                named = (at["key"] for at in image["locations"] if at["key"] in found)
-                found |= {key: found[key] or queries.data_owner(image, key) for key in named}
+                named = (location["key"] for location in image["locations"] if location["key"] in owners)
+                owners |= {key: owners[key] or queries.data_owner(image, key) for key in named}
             await asyncio.sleep(0)
-        return [found[key] for key in keys]
+        return [owners[key] for key in keys]
 
     async def confirm(self, request: web.Request) -> web.Response:
         """Record that a zone has removed the data of deleted images. Safe to repeat.
@@ -125,11 +125,13 @@ class Deletions(Handlers):
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         await context.view(request)
-        found = []
+        standings = []
         for first in range(0, len(copies), _STEP_COPIES):
-            found += [standing_of(context.reads.view(), zone, copy) for copy in copies[first : first + _STEP_COPIES]]
+            standings += [
+                standing_of(context.reads.view(), zone, copy) for copy in copies[first : first + _STEP_COPIES]
+            ]
             await asyncio.sleep(0)
-        return context.answer(request, {"copies": found, "epoch": context.epoch})
+        return context.answer(request, {"copies": standings, "epoch": context.epoch})
 
     async def offer(self, request: web.Request) -> web.Response:
         """Register a zone's copy that the registry has lost, and respond with its image's {"number"}. Safe to

@@ -38,7 +38,7 @@ _REQUEST_HEADERS = (
     wire.HEADER_ZONE,
     wire.HEADER_GATEWAY,
 )
-_ANSWER_HEADERS = (
+_RESPONSE_HEADERS = (
     "Content-Type",
     "Location",
     "Retry-After",
@@ -135,12 +135,12 @@ class Forwarder:
         body = await self._context.read_body(request)
         note(request, forwarded_to=leader)
         try:
-            async with asyncio.timeout(deadline_s + self._context.limits.forward_grace_s) as patience:
-                self._waits[patience] = leader, patience.when()
+            async with asyncio.timeout(deadline_s + self._context.limits.forward_grace_s) as timeout:
+                self._waits[timeout] = leader, timeout.when()
                 try:
                     return await self._send(request, url, body, deadline_s)
                 finally:
-                    del self._waits[patience]
+                    del self._waits[timeout]
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             why = f"this peer can't reach the leader {not_leader.leader}: {cause_of(error)}"
             raise errors.NotLeader(not_leader.leader, why) from None
@@ -159,17 +159,17 @@ class Forwarder:
             caller = self._context.caller(request)
             headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(caller.subject)
             headers[wire.HEADER_FORWARDED_ISSUED] = str(caller.issued_us)
-        async with self._client().request(request.method, url, data=body, headers=headers) as answer:
-            back = {name: answer.headers[name] for name in _ANSWER_HEADERS if name in answer.headers}
-            data = await answer.read()
-            if answer.status >= 400 and (refused := _refusal(data, answer.content_type, answer.status)):
+        async with self._client().request(request.method, url, data=body, headers=headers) as response:
+            response_headers = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
+            data = await response.read()
+            if response.status >= 400 and (refused := _refusal(data, response.content_type, response.status)):
                 if isinstance(refused, errors.NotLeader | errors.NoQuorum):  # it has not applied the request
                     note(request, forwarded_to=None)
                     raise refused
                 note(request, code=refused.code, reason=refused.message)
             # Clients read this header as the name of the peer at the URL that they used.
-            back[wire.HEADER_PEER] = self._context.peer_name
-            return web.Response(body=data, status=answer.status, headers=back)
+            response_headers[wire.HEADER_PEER] = self._context.peer_name
+            return web.Response(body=data, status=response.status, headers=response_headers)
 
     def _shorten_waits(self) -> None:
         """Adjust the timeouts of forwarded requests after a change of leader.
@@ -181,9 +181,9 @@ class Forwarder:
             self._session.connector.end_waits()
         soon = asyncio.get_running_loop().time() + self._context.limits.forward_grace_s
         leader = self._context.leadership.leader
-        for patience, (asked, until) in self._waits.items():
-            if until is not None and not patience.expired():
-                patience.reschedule(until if asked == leader else min(soon, until))
+        for timeout, (recipient, deadline) in self._waits.items():
+            if deadline is not None and not timeout.expired():
+                timeout.reschedule(deadline if recipient == leader else min(soon, deadline))
 
     def _client(self) -> aiohttp.ClientSession:
         if self._session is None:

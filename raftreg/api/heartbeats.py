@@ -73,9 +73,9 @@ class Heartbeats:
         heartbeat.relay &= wire.HEADER_HOP not in request.headers  # a follower of an older release forwards it
         if not heartbeat.relay:
             await context.leadership.known()
-        return context.answer(request, await self._lease(request.match_info["zone"], heartbeat))
+        return context.answer(request, await self._renew_lease(request.match_info["zone"], heartbeat))
 
-    async def _lease(self, zone: str, heartbeat: _Message) -> dict[str, Any]:
+    async def _renew_lease(self, zone: str, heartbeat: _Message) -> dict[str, Any]:
         context = self._context
         if heartbeat.relay and context.leadership.leader != context.peer_name:
             lease = self._relay.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
@@ -90,7 +90,9 @@ class Heartbeats:
         if sender.role == "peer" and not context.addresses.is_voter(sender.name, sender.incarnation):
             raise errors.Forbidden(f"peer {sender.name} is not a voter of this cluster, so it can't relay heartbeats")
         body = await context.body(request, relay.Summary)
-        context.leases.relayed((one.zone, one.gateway, one.level, one.age_s, one.report) for one in body.heartbeats)
+        context.leases.relayed(
+            (beat.zone, beat.gateway, beat.level, beat.age_s, beat.report) for beat in body.heartbeats
+        )
         return context.answer(request, {})
 
     async def many(self, request: web.Request) -> web.WebSocketResponse:
@@ -107,14 +109,14 @@ class Heartbeats:
             raise errors.BadRequest("GET opens a WebSocket here; send a single heartbeat with POST") from None
         try:
             with self._context.lasting(request):
-                await self._answer_all(request, socket)
+                await self._serve_messages(request, socket)
         except (errors.RegistryError, msgspec.DecodeError, UnicodeError, RecursionError) as error:
             note(request, reason=str(error))
         except (TimeoutError, ConnectionError):
             pass  # The gateway has gone.
         return socket
 
-    async def _answer_all(self, request: web.Request, socket: web.WebSocketResponse) -> None:
+    async def _serve_messages(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         context = self._context
         zone = request.match_info["zone"]
         while not context.stopping:
@@ -125,7 +127,7 @@ class Heartbeats:
                 heartbeat = _decode(message.data)
                 context.refuse_revoked(request)
                 self._check_rights(request, heartbeat.gateway)
-                lease = await self._lease(zone, heartbeat)
+                lease = await self._renew_lease(zone, heartbeat)
                 await socket.send_bytes(wire.pack({"lease": lease, "headers": context.headers()}))
             await asyncio.sleep(0)  # a caller may have sent many at once
 

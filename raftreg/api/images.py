@@ -36,8 +36,8 @@ _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
 _NUMBER_MAX = 2**53 - 1
 # Limits of the cache of single-image responses, which takes about 10 MB at most.
-_SHOWN_MAX = 1024
-_SHOWN_ROW_BYTES_MAX = 2048
+_CACHED_RESPONSES_MAX = 1024
+_CACHED_ROW_BYTES_MAX = 2048
 
 _BATCH_OPS = ("create_image", "update_image", "delete_image", "allocate_ids")
 _NUMBERS_FILTERED = ("size", "min_disk", "min_ram", *(f"{name}_{end}" for name in BETWEEN for end in ("min", "max")))
@@ -108,7 +108,7 @@ class Images:
         """Create an image. The registry chooses a UUID and issues a number if the body has none."""
         context = self._context
         caller = context.caller(request)
-        command = _creation((await context.body(request, CreateBody)).given(), caller, context.key(request))
+        command = _create_command((await context.body(request, CreateBody)).given(), caller, context.key(request))
         ok = cast(ImageWritten, await context.propose(request, command))
         location = {"Location": f"{wire.PREFIX}/images/{ok['number']}"}
         return context.answer(request, ok, 201, location)
@@ -118,13 +118,13 @@ class Images:
         ref = reference(request)
         view = await self._context.view(request)
         row = queries.live_row(view, ref) if len(ref) == 1 else None
-        if row and len(row) <= _SHOWN_ROW_BYTES_MAX:
+        if row and len(row) <= _CACHED_ROW_BYTES_MAX:
             as_msgpack = wants_msgpack(request)
-            return self._context.encoded(_shown(row, as_msgpack), as_msgpack)
+            return self._context.encoded(_encode_image_response(row, as_msgpack), as_msgpack)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):
             raise await self._archive.deleted(remains, ref)
-        return self._context.answer(request, {"image": _found(image, ref)})
+        return self._context.answer(request, {"image": _require_image(image, ref)})
 
     async def history(self, request: web.Request) -> web.Response:
         """Respond with a page of an image's audit history: {"number", "uuid", "is_kept", "acts", "next"}."""
@@ -135,7 +135,7 @@ class Images:
         if image is None and (remains := archived.find(view, ref)):
             return self._context.answer(request, await self._archive.history(remains, ref, after))
         if image is None or not ref.items() <= image.items():
-            image = _found(image, ref)
+            image = _require_image(image, ref)
         acts, following = history.page(view, image, after)
         about = {"number": image["number"], "uuid": image["uuid"], "is_kept": queries.level(view) >= history.LEVEL}
         return self._context.answer(request, {**about, "acts": acts, "next": following})
@@ -188,13 +188,13 @@ class Images:
         marker = number_parameter(query, "marker")
         sort, descending = _order(query.get("sort", "created_at:desc"))
         view = await self._context.view(request)
-        gone = None
+        tombstone = None
         if marker is not None and archived.serial_of(view, marker):
-            gone = await self._archive.tombstone(marker)
+            tombstone = await self._archive.tombstone(marker)
             view = self._context.reads.view()
 
         def read(marker: int | None, count: int) -> tuple[list[Image], int | None]:
-            after = gone if gone is not None and gone["number"] == marker else marker
+            after = tombstone if tombstone is not None and tombstone["number"] == marker else marker
             return listing.list_images(view, **filters, sort=sort, descending=descending, marker=after, limit=count)
 
         as_msgpack = wants_msgpack(request)
@@ -204,8 +204,8 @@ class Images:
         )
 
 
-@lru_cache(_SHOWN_MAX)
-def _shown(row: bytes, as_msgpack: bool) -> bytes:
+@lru_cache(_CACHED_RESPONSES_MAX)
+def _encode_image_response(row: bytes, as_msgpack: bool) -> bytes:
     """Return the encoded response body for an image's row. The cache is keyed by the row's bytes, so is never stale."""
     return wire.encode({"image": unpack_image(row)}, as_msgpack=as_msgpack)
 
@@ -228,7 +228,7 @@ def _filters(query: MultiMapping[str]) -> Document:
     return {**filters, "tags": tags, "properties": properties}
 
 
-def _creation(fields: Document, caller: Caller, key: str | None) -> Document:
+def _create_command(fields: Document, caller: Caller, key: str | None) -> Document:
     """Complete `fields` into a `create_image` command. The home zone defaults to the calling gateway's zone."""
     zone = caller.actor.get("zone")
     fields.setdefault("home_zone", zone)
@@ -254,7 +254,7 @@ def _operation(operation: Any, position: int, caller: Caller) -> Document:
         raise errors.BadRequest(f"operation {position}: `op` must be one of {', '.join(_BATCH_OPS)}")
     command = operation.copy()
     if command["op"] == "create_image":
-        command = _creation(command, caller, command.get("key"))
+        command = _create_command(command, caller, command.get("key"))
     command["actor"] = caller.actor
     return command
 
@@ -262,24 +262,24 @@ def _operation(operation: Any, position: int, caller: Caller) -> Document:
 def reference(request: web.Request) -> ImageRef:
     """Return the image reference in the request's path and query: number, UUID or both. Raises BadRequest."""
     if not request.rel_url.raw_query_string:
-        return _name(request.match_info["image"])
+        return _parse_reference(request.match_info["image"])
     names = [
         request.match_info["image"],
         *(request.query[name] for name in ("number", "uuid") if name in request.query),
     ]
     ref: ImageRef = {}
     for name in names:
-        one = _name(name)
-        for kind, value in one.items():
+        parsed = _parse_reference(name)
+        for kind, value in parsed.items():
             if ref.get(kind, value) != value:
                 raise errors.BadRequest(
                     f"the request names two images: {kind} {ref.get(kind)} and {value}", code="image_mismatch"
                 )
-        ref.update(one)
+        ref.update(parsed)
     return ref
 
 
-def _name(name: str) -> ImageRef:
+def _parse_reference(name: str) -> ImageRef:
     if _NUMBER.fullmatch(name) and 0 < int(name) <= _NUMBER_MAX:
         return {"number": int(name)}
     if _UUID.fullmatch(name):
@@ -287,7 +287,7 @@ def _name(name: str) -> ImageRef:
     raise errors.BadRequest(f"{name[:60]!r} is neither an image number (1 to {_NUMBER_MAX}) nor a UUID")
 
 
-def _found(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
+def _require_image(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
     """Return the image if it is live and matches `ref`; otherwise raise ImageNotFound, ImageDeleted or BadRequest."""
     if image is not None and "deleted" not in image and ref.items() <= image.items():
         return image
@@ -295,11 +295,11 @@ def _found(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
     if image is None:
         raise errors.ImageNotFound(f"no image with {named}")
     if "deleted" in image:
-        raise errors.ImageDeleted(f"the image with {named} was deleted{_held(image['holders'])}", **image)
+        raise errors.ImageDeleted(f"the image with {named} was deleted{_holders_note(image['holders'])}", **image)
     raise errors.BadRequest(f"{named} are not the same image", code="image_mismatch")
 
 
-def _held(holders: list[str]) -> str:
+def _holders_note(holders: list[str]) -> str:
     return f"; {', '.join(holders)} may still have its data" if holders else ""
 
 

@@ -82,18 +82,18 @@ def of_status(status: Document) -> Iterator[Metric]:
         ("db_used_bytes", "Used pages of the database; db_soft_limit_bytes limits them.", db["used_bytes"]),
         ("db_file_bytes", "Size of the database file; it never shrinks.", db["file_bytes"]),
     )
-    yield from _of_consensus(status)
-    yield from _of_clocks(status["clock"])
-    yield from _of_integrity(status["integrity"])
-    yield from _of_backups(status["backup"])
+    yield from _consensus_metrics(status)
+    yield from _clock_metrics(status["clock"])
+    yield from _integrity_metrics(status["integrity"])
+    yield from _backup_metrics(status["backup"])
     age_s = status["backup_age_s"]
     text = "Age of this peer's newest backup, scheduled or by `raftreg backup create`; +Inf: none."
     yield reading("raftreg_backup_age_seconds", text, float("inf") if age_s is None else age_s)
-    yield from _of_archive(status["archive"])
+    yield from _archive_metrics(status["archive"])
     yield from of_ids(status["ids"])
 
 
-def _of_consensus(status: Document) -> Iterator[Metric]:
+def _consensus_metrics(status: Document) -> Iterator[Metric]:
     voters = status["voters"]["names"]
     peers = status["peers"]
     yield from named(
@@ -119,7 +119,7 @@ def _of_consensus(status: Document) -> Iterator[Metric]:
     yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
 
 
-def _of_clocks(clock: Document) -> Iterator[Metric]:
+def _clock_metrics(clock: Document) -> Iterator[Metric]:
     text = "How far this peer's clock is ahead of the majority of the voters' clocks; NaN: not compared."
     yield reading("raftreg_clock_ahead_seconds", text, clock["ahead_s"])
     ahead = {voter: skew["ahead_s"] for voter, skew in clock["voters"].items()}
@@ -127,7 +127,7 @@ def _of_clocks(clock: Document) -> Iterator[Metric]:
     yield readings("raftreg_peer_clock_ahead_seconds", text, "peer", ahead)
 
 
-def _of_integrity(integrity: Document) -> Iterator[Metric]:
+def _integrity_metrics(integrity: Document) -> Iterator[Metric]:
     digests = integrity["digest"]
     scrub = integrity["scrub"]
     progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
@@ -146,7 +146,7 @@ def _of_integrity(integrity: Document) -> Iterator[Metric]:
     )
 
 
-def _of_archive(archive: Document) -> Iterator[Metric]:
+def _archive_metrics(archive: Document) -> Iterator[Metric]:
     return named(
         ("archive_images", "Deleted images that have left the database.", archive["images"]),
         ("archive_files", "Archive files that have not expired.", archive["files"]),
@@ -156,7 +156,7 @@ def _of_archive(archive: Document) -> Iterator[Metric]:
     )
 
 
-def _of_backups(backup: Document | None) -> Iterator[Metric]:
+def _backup_metrics(backup: Document | None) -> Iterator[Metric]:
     """Return the metrics of scheduled backups. Without a schedule, all values are NaN or 0."""
     last = backup and backup["last"]
     time_s, size, took_s = (last["created_us"] / 1e6, last["bytes"], last["seconds"]) if last else (None, None, None)
@@ -209,30 +209,30 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     zones = sums["zones"] if sums else {}
     text = "Servers that need backups, by zone and state; zones after the first 100 by name are summed as (other)."
     by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
-    for zone, own in zones.items():
-        for state, servers in own["states"].items():
+    for zone, zone_sums in zones.items():
+        for state, servers in zone_sums["states"].items():
             by_state.add_metric([zone, state], servers)
     yield by_state
     text = "Servers that are deleted or excluded, by zone and state. Other metrics leave them out."
     exempt = GaugeMetricFamily("raftreg_servers_exempt", text, labels=["zone", "state"])
-    for zone, own in zones.items():
-        for why, servers in own["exempt"].items():
+    for zone, zone_sums in zones.items():
+        for why, servers in zone_sums["exempt"].items():
             exempt.add_metric([zone, why], servers)
     yield exempt
     text = "Time since the last run of `zonegw server backup` ended in this zone; NaN: none is expected."
-    runs = {zone: own["last_run_s"] for zone, own in zones.items()}
+    runs = {zone: zone_sums["last_run_s"] for zone, zone_sums in zones.items()}
     yield readings("raftreg_servers_last_run_age_seconds", text, "zone", runs)
     text = "Servers of this zone of which no other zone has a backup that can be used now."
     yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
     text = "Age of the oldest recovery point (RPO) among this zone's servers; NaN: none has a copy in another zone."
-    oldest = {zone: own["oldest_s"] for zone, own in zones.items()}
+    oldest = {zone: zone_sums["oldest_s"] for zone, zone_sums in zones.items()}
     yield readings("raftreg_servers_oldest_copy_seconds", text, "zone", oldest)
     ages = {}
     from_h = 0
-    for one in sums["ages"] if sums else ():
-        to_h = (one["max_s"] or 0) // 3600
+    for bucket in sums["ages"] if sums else ():
+        to_h = (bucket["max_s"] or 0) // 3600
         label = f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"
-        ages[label] = one["servers"]
+        ages[label] = bucket["servers"]
         from_h = to_h
     text = "Servers whose newest backup in another zone has an age in this range."
     yield readings("raftreg_servers_by_copy_age", text, "age", ages)

@@ -112,9 +112,11 @@ class Relay:
             self._pending = {}
             began = time.monotonic()
             try:
-                while part := list(islice(pending, SUMMARY_ROWS_MAX)):
+                while batch := list(islice(pending, SUMMARY_ROWS_MAX)):
                     now = time.monotonic()
-                    await self._send([Beat(*names, level, now - at, report) for names, (at, level, report) in part])
+                    await self._send(
+                        [Beat(*names, level, now - arrived, report) for names, (arrived, level, report) in batch]
+                    )
             except (errors.RegistryError, TimeoutError) as error:
                 if self._problem is None:
                     logger.info("heartbeats can't be passed to the leader: %r", error)
@@ -129,14 +131,14 @@ class Relay:
         url = self._context.addresses.api().get(leader)
         if url is None:
             raise errors.Unavailable(f"api.peers has no address of {leader}")
-        patience_s = self._lease_s / 2
+        timeout_s = self._lease_s / 2
         if self._client is None:
-            self._client = Requests([url], ssl=self._tls, connect_s=patience_s, adaptive=True)
+            self._client = Requests([url], ssl=self._tls, connect_s=timeout_s, adaptive=True)
         headers = {**self._client.headers, "Content-Type": wire.MSGPACK, wire.HEADER_HOP: "1"}
         attempt = Attempt("POST", PATH, None, msgspec.msgpack.encode(Summary(heartbeats=beats)), headers)
         try:
             async with asyncio.timeout(None) as self._attempt:
-                await self._client.once(attempt, Endpoint(url.rstrip("/")), patience_s)
+                await self._client.once(attempt, Endpoint(url.rstrip("/")), timeout_s)
         finally:
             self._attempt = None
 

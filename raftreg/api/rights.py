@@ -173,7 +173,7 @@ FORWARDED = ("gateway", "client")
 Operators are redirected instead, so that a peer's certificate can't be used to act as an operator.
 """
 
-_OF_DATA = ("locations", "add_locations", "remove_locations")
+_LOCATION_FIELDS = ("locations", "add_locations", "remove_locations")
 
 
 def check_route(subject: Subject, route: str, path: Mapping[str, str]) -> None:
@@ -193,7 +193,7 @@ def check_command(subject: Subject, command: Mapping[str, Any]) -> None:
     scope = _scope(subject, COMMANDS.get(str(command.get("op")), _INTERNAL), f"{command.get('op')}"[:60])
     if scope == "own":
         _check_own(subject, command)
-    elif scope == "metadata" and any(command.get(name) for name in _OF_DATA):
+    elif scope == "metadata" and any(command.get(name) for name in _LOCATION_FIELDS):
         raise errors.Forbidden(f"{subject.role} {subject.name} can't name locations of image data: gateways do that")
     for inner in _inner(command):
         check_command(subject, inner)

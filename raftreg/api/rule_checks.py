@@ -38,12 +38,12 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
             lacking.append(f"zone {zone} has no store {store}, only {', '.join(stores)}")
     warnings = []
     if lacking:
-        warnings.append(f"{_first(lacking, '; ')}. Name a store that it has, or add this one to its [[stores]]")
+        warnings.append(f"{_listed(lacking, '; ')}. Name a store that it has, or add this one to its [[stores]]")
         if refuse:
             raise _UnknownStore(warnings[0])
     if unknown:
         warnings.append(
-            f"it is unknown whether zone {_first(unknown, ', ')} has the store {store}, as when a zone is unreachable "
+            f"it is unknown whether zone {_listed(unknown, ', ')} has the store {store}, as when a zone is unreachable "
             "or runs an earlier release. Without that store, the rule gets no copies there"
         )
     return warnings
@@ -55,7 +55,7 @@ class _UnknownStore(errors.Conflict):
     code = "unknown_store"
 
 
-def _first(items: list[str], separator: str) -> str:
+def _listed(items: list[str], separator: str) -> str:
     more = len(items) - _NAMED_MAX
     return separator.join(items[:_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
@@ -67,7 +67,9 @@ def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
     """
     if "to_zones" in rule:
         return [name for name in rule["to_zones"] if name in zones and "retired" not in zones[name]]
-    ring = sorted(name for name, zone in zones.items() if any(one["endpoint"] for one in zone["gateways"].values()))
+    ring = sorted(
+        name for name, zone in zones.items() if any(gateway["endpoint"] for gateway in zone["gateways"].values())
+    )
     if "from_zones" not in rule or not ring:
         return ring
     targets = set()

@@ -22,8 +22,8 @@ from raftreg.state.tables import View
 
 # The pause after a report, as a multiple of its CPU time. A report reads all zones without yielding to the event loop,
 # and Raft must run between reports.
-_REST_TIMES = 3
-_OF_READS = ("project", "consistency", "max_staleness")
+_PAUSE_FACTOR = 3
+_READ_PARAMETERS = ("project", "consistency", "max_staleness")
 
 
 class ServersBody(Body):
@@ -56,7 +56,7 @@ class Servers(Handlers):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._turn = asyncio.Lock()
+        self._report_lock = asyncio.Lock()
         self._next_at = 0.0
 
     def routes(self) -> list[web.RouteDef]:
@@ -85,7 +85,7 @@ class Servers(Handlers):
         """Respond with a page of the report on servers: {"servers", "sums": totals of all that match, "next"}."""
         context = self._context
         query = request.query
-        refuse_unknown(query, ("zone", "state", "only_in", "after", "limit", *_OF_READS))
+        refuse_unknown(query, ("zone", "state", "only_in", "after", "limit", *_READ_PARAMETERS))
         wanted = Selection(
             query.getall("zone", []), query.get("project"), query.getall("state", []), query.get("only_in")
         )
@@ -96,12 +96,12 @@ class Servers(Handlers):
             raise errors.BadRequest("after must be the `next` of the page before")
         rows_max = context.page_rows(request)
         await self._view(request)
-        async with self._turn:
+        async with self._report_lock:
             await asyncio.sleep(self._next_at - time.monotonic())
             view = context.reads.view()
             began_s = time.thread_time()
             document = self._page(view, wanted, bytes.fromhex(after), rows_max)
-            self._next_at = time.monotonic() + (time.thread_time() - began_s) * _REST_TIMES
+            self._next_at = time.monotonic() + (time.thread_time() - began_s) * _PAUSE_FACTOR
         return context.answer(request, document)
 
     def _page(self, view: View, wanted: Selection, after: bytes, rows_max: int) -> Document:
@@ -117,7 +117,7 @@ class Servers(Handlers):
         """Respond with the servers that have the requested ID, each with its backups: {"servers"}."""
         context = self._context
         server = request.match_info["server"]
-        refuse_unknown(request.query, _OF_READS)
+        refuse_unknown(request.query, _READ_PARAMETERS)
         report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
             message = (
@@ -185,4 +185,4 @@ class Servers(Handlers):
             view = await context.view(request)
         sharers = places.sharers(view, zone, places.places_of(view, zone).values())
         zones = (zone, *sharers, *places.all_sharers(view), *body.others)
-        return context.answer(request, {"zones": {one: places.places_of(view, one) for one in zones}})
+        return context.answer(request, {"zones": {name: places.places_of(view, name) for name in zones}})

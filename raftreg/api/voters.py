@@ -78,30 +78,30 @@ class Voters:
     async def add(self, request: web.Request) -> web.Response:
         """Add a learner, which gets the log but doesn't vote; respond with {"incarnation", "voters"}. For operators."""
         body = await self._context.body(request, AddBody)
-        await self._once(request, self._changes.add, body.name, body.raft, body.api)
+        await self._apply_once(request, self._changes.add, body.name, body.raft, body.api)
         answer = {"incarnation": self._changes.incarnation(body.name), "voters": self._changes.members()}
         return self._context.answer(request, answer)
 
     async def promote(self, request: web.Request) -> web.Response:
         """Promote a learner that has caught up to a voter. For operators."""
-        return await self._changed(request, self._changes.promote)
+        return await self._apply_and_list(request, self._changes.promote)
 
     async def move(self, request: web.Request) -> web.Response:
         """Change the addresses of a voter. For operators."""
         body = await self._context.body(request, MoveBody)
-        return await self._changed(request, self._changes.move, body.raft, body.api)
+        return await self._apply_and_list(request, self._changes.move, body.raft, body.api)
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove a voter or learner. For operators."""
-        return await self._changed(request, self._changes.remove)
+        return await self._apply_and_list(request, self._changes.remove)
 
-    async def _changed(
+    async def _apply_and_list(
         self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str
     ) -> web.Response:
-        await self._once(request, change, request.match_info["voter"], *arguments)
+        await self._apply_once(request, change, request.match_info["voter"], *arguments)
         return await self.list(request)
 
-    async def _once(self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str) -> None:
+    async def _apply_once(self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str) -> None:
         """Apply a membership change, unless this peer has already applied it under the same idempotency key.
 
         A repetition could undo later changes. Membership changes are not commands, so their keys are only in memory. A

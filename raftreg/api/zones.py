@@ -217,13 +217,17 @@ class Zones:
         acked_hash = wire.as_bytes(body.acked_hash, "acked_hash")
         command = {"op": "open_session", **body.given(), "acked_hash": acked_hash}
         rights.check_command(caller.subject, command)
-        named = _UUID.fullmatch(body.session) and body.gateway.isascii() and len(body.gateway) <= IDENTIFIER_CHARS_MAX
+        has_valid_names = (
+            _UUID.fullmatch(body.session) and body.gateway.isascii() and len(body.gateway) <= IDENTIFIER_CHARS_MAX
+        )
         epoch = (body.epoch or 0, body.epoch_began or 0)
         view = await context.view(request)
-        if named and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
+        if has_valid_names and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
             # The gateway's database was rolled back, or this is a delayed duplicate, which must change nothing.
             raise errors.SessionDiverged(f"the session has gone beyond operation {body.highest_sequence}")
-        if named and queries.lacks_writes(view, body.gateway, body.session.lower(), epoch, body.acked_sequence):
+        if has_valid_names and queries.lacks_writes(
+            view, body.gateway, body.session.lower(), epoch, body.acked_sequence
+        ):
             raise errors.WritesLost(
                 f"this registry lacks operations up to {body.acked_sequence} of the session, which it has acknowledged"
             )
@@ -243,11 +247,13 @@ class Zones:
         session = request.match_info["session"]
         proposed = [_session_operation(operation, session, gateway, caller) for operation in body.operations]
         first = body.operations[0].sequence
-        found = queries.get_session(context.reads.view(), session.lower()) if _UUID.fullmatch(session) else None
-        if found is not None and (kept := window(found)):
-            if 0 < first < kept.start:
+        stored_session = (
+            queries.get_session(context.reads.view(), session.lower()) if _UUID.fullmatch(session) else None
+        )
+        if stored_session is not None and (recent := window(stored_session)):
+            if 0 < first < recent.start:
                 raise errors.SessionDiverged(f"the session is far beyond operation {first}: this request was delayed")
-            if body.operations[0].ahead and first > kept.stop and context.leadership.leader == context.peer_name:
+            if body.operations[0].ahead and first > recent.stop and context.leadership.leader == context.peer_name:
                 await self._order.wait_for(session, first - 1, context.deadline_s(request))
                 if request.transport is None:
                     raise ConnectionResetError("the gateway has abandoned the batch")

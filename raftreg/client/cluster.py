@@ -37,8 +37,11 @@ class ClusterRequests(Requests):
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
     ) -> dict[str, Document | errors.RegistryError]:
         """Return the status document or the error of each endpoint, by URL. `also` lists further URLs to query."""
-        answers = await self.each("GET", "status", deadline_s=deadline_s, also=also)
-        return {url: aliases.complete_status(one) if isinstance(one, dict) else one for url, one in answers.items()}
+        responses = await self.each("GET", "status", deadline_s=deadline_s, also=also)
+        return {
+            url: aliases.complete_status(status) if isinstance(status, dict) else status
+            for url, status in responses.items()
+        }
 
     async def each(
         self,
@@ -57,8 +60,8 @@ class ClusterRequests(Requests):
 
         async def ask(endpoint: Endpoint) -> Document | errors.RegistryError:
             data = None if body is None else wire.encode(body, as_msgpack=True)
-            kind = {} if body is None else {"Content-Type": wire.MSGPACK}
-            headers = {**self.headers, **kind}
+            content_type = {} if body is None else {"Content-Type": wire.MSGPACK}
+            headers = {**self.headers, **content_type}
             attempt = Attempt(method, f"{wire.PREFIX}/{path}", query_of(params), data, headers, is_single=True)
             host, _ = address_of(endpoint.url)
             if self._is_adaptive and host:
@@ -68,22 +71,22 @@ class ClusterRequests(Requests):
             except errors.RegistryError as error:
                 return error
 
-        answers: dict[str, Document | errors.RegistryError] = {}
-        more = [Endpoint(url) for url in also]
+        responses: dict[str, Document | errors.RegistryError] = {}
+        additional = [Endpoint(url) for url in also]
         # A response may add voters to the endpoints, or remove some.
-        while new := [endpoint for endpoint in (*self.endpoints, *more) if endpoint.url not in answers]:
-            found = await asyncio.gather(*(ask(endpoint) for endpoint in new))
-            answers |= {endpoint.url: answer for endpoint, answer in zip(new, found, strict=True)}
-        expected = [*self.endpoints.voters(), *more]
-        asked = [*self.endpoints, *more]
-        silent = [one for one in asked if isinstance(answers[one.url], errors.Indefinite)]
+        while new := [endpoint for endpoint in (*self.endpoints, *additional) if endpoint.url not in responses]:
+            results = await asyncio.gather(*(ask(endpoint) for endpoint in new))
+            responses |= {endpoint.url: answer for endpoint, answer in zip(new, results, strict=True)}
+        expected = [*self.endpoints.voters(), *additional]
+        asked = [*self.endpoints, *additional]
+        silent = [endpoint for endpoint in asked if isinstance(responses[endpoint.url], errors.Indefinite)]
         # A peer may have several URLs. Report the first that responds, or else the last that the registry named.
         responding = [endpoint for endpoint in asked if endpoint not in silent]
-        chosen = {one.name or one.url: one for one in (*silent, *responding[::-1])}
+        chosen = {endpoint.name or endpoint.url: endpoint for endpoint in (*silent, *responding[::-1])}
         return {
-            one.url: answers[one.url]
-            for one in asked
-            if one in chosen.values() and (one in expected or one not in silent)
+            endpoint.url: responses[endpoint.url]
+            for endpoint in asked
+            if endpoint in chosen.values() and (endpoint in expected or endpoint not in silent)
         }
 
     async def compact(
@@ -150,11 +153,11 @@ class ClusterRequests(Requests):
                 current.add(attempt.answered[wire.HEADER_PEER])
 
         leader = self.endpoints.leader if spare_leader else None
-        spared = [one.url for one in self.endpoints if leader is not None and one.name == leader]
+        spared = [endpoint.url for endpoint in self.endpoints if leader is not None and endpoint.name == leader]
         await asyncio.gather(*(ask(url) for url in urls if url not in spared), return_exceptions=True)
         if len(current) < 2:
             await asyncio.gather(*map(ask, spared), return_exceptions=True)
-        return list({one for found in lists for one in found}) if lists else None
+        return list({revocation for revocations in lists for revocation in revocations}) if lists else None
 
     async def voters(self) -> dict[str, Document]:
         """Return the voters and learners by name: {"votes", "raft", "api", "connected", "behind"}."""

@@ -112,14 +112,14 @@ class Endpoints:
         Each entry is NAME (the voter is at its configured URL), NAME=URL (it is only at this URL), or NAME~URL (it is
         also at this URL).
         """
-        found = [re.fullmatch(r"([^=~]*)(?:([=~])(.*))?", voter) for voter in voters]
-        placed = [(match[1], match[2], match[3]) for match in found if match is not None]
-        self._voters = {name for name, _, _ in placed}
-        moved = {name for name, how, _ in placed if how == "="}
+        matches = [re.fullmatch(r"([^=~]*)(?:([=~])(.*))?", voter) for voter in voters]
+        entries = [(match[1], match[2], match[3]) for match in matches if match is not None]
+        self._voters = {name for name, _, _ in entries}
+        moved = {name for name, separator, _ in entries if separator == "="}
         known = {endpoint.url: endpoint for endpoint in (*self._configured, *self._all)}
         kept = [endpoint for endpoint in self._configured if endpoint.name not in moved]
-        for name, how, url in placed:
-            if not how:
+        for name, separator, url in entries:
+            if not separator:
                 continue
             endpoint = known.get(url.rstrip("/")) or Endpoint(url.rstrip("/"))
             endpoint.name = name
@@ -162,7 +162,7 @@ class Endpoints:
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
         """Return the nearest healthy endpoint, avoiding the URLs in `asked`. A small gain doesn't change the choice."""
         candidates = self._candidates(self.readers(), asked)
-        if self._spares_leader and (spread := self._spread(candidates)) is not None:
+        if self._spares_leader and (spread := self._choose_sparing_leader(candidates)) is not None:
             if self.slack_s and self._clock() >= self._stays_until:
                 self._stays_until = self._clock() + self.slack_s * STAY_S * random.uniform(1, 3)
             self._near = spread
@@ -173,23 +173,27 @@ class Endpoints:
             self._near = best
         return self._near
 
-    def _spread(self, candidates: list[Endpoint]) -> Endpoint | None:
+    def _choose_sparing_leader(self, candidates: list[Endpoint]) -> Endpoint | None:
         """Choose a near endpoint so that clients spread evenly, with the leader as the last resort.
 
         Returns None if no candidate is known to be usable.
         """
-        others = [one for one in candidates if self.leader is None or one.name != self.leader]
-        measured = [one for one in others if one.rtt_s is not None]
-        untried = [one for one in others if one.measure_at == float("-inf")]
+        others = [endpoint for endpoint in candidates if self.leader is None or endpoint.name != self.leader]
+        measured = [endpoint for endpoint in others if endpoint.rtt_s is not None]
+        untried = [endpoint for endpoint in others if endpoint.measure_at == float("-inf")]
         if self._clock() < self._stays_until and (self._near in measured or self._near in untried):
             return self._near
         if not measured:
-            fit = untried or [one for one in candidates if self._is_spared(one)]
-            return min(fit, key=lambda one: one.rank, default=None)
+            usable = untried or [endpoint for endpoint in candidates if self._is_spared(endpoint)]
+            return min(usable, key=lambda endpoint: endpoint.rank, default=None)
         best_s = min(map(_distance, measured))
         margin_s = max(NEARER_S * (1 + self.slack_s), best_s / NEARER_SHARE - best_s)
-        near = (one for one in measured if _distance(one) <= best_s + (margin_s if one is self._near else margin_s / 2))
-        return min(near, key=lambda one: one.rank)
+        near = (
+            endpoint
+            for endpoint in measured
+            if _distance(endpoint) <= best_s + (margin_s if endpoint is self._near else margin_s / 2)
+        )
+        return min(near, key=lambda endpoint: endpoint.rank)
 
     def _is_spared(self, endpoint: Endpoint) -> bool:
         """Return whether the endpoint is the responding leader, and this client keeps its reads off the leader."""
@@ -217,17 +221,17 @@ class Endpoints:
         known = endpoint.rtt_s
         endpoint.rtt_s = rtt_s if known is None or rtt_s < known else known + (rtt_s - known) * RISE
         endpoint.failures = 0
-        endpoint.measure_at = self._clock() + self._stretched(MEASURED_S)
+        endpoint.measure_at = self._clock() + self._stretch_delay(MEASURED_S)
         self.answered(endpoint)
 
-    def _stretched(self, delay_s: float) -> float:
+    def _stretch_delay(self, delay_s: float) -> float:
         """Lengthen a delay by a random factor that grows with the size of the cloud."""
         return delay_s * (1 + random.uniform(0, self.slack_s)) if self.slack_s else delay_s
 
     def outdated(self, endpoint: Endpoint) -> None:
         """Record that the endpoint responds but has no leader, so that reads prefer other endpoints."""
         endpoint.rtt_s = None
-        endpoint.measure_at = self._clock() + self._stretched(UNHEALTHY_S)
+        endpoint.measure_at = self._clock() + self._stretch_delay(UNHEALTHY_S)
         self.answered(endpoint)
 
     def answered(self, endpoint: Endpoint) -> None:
@@ -240,7 +244,7 @@ class Endpoints:
         now = self._clock()
         rest_s = min(UNHEALTHY_S * 2**endpoint.failures, REST_MAX_S)
         endpoint.unhealthy_until = now + UNHEALTHY_S
-        endpoint.measure_at = now + self._stretched(rest_s)
+        endpoint.measure_at = now + self._stretch_delay(rest_s)
         endpoint.failures = min(endpoint.failures + 1, 16)
         endpoint.rtt_s = None
         endpoint.answers = False
@@ -261,9 +265,9 @@ class Endpoints:
         If the leader has several endpoints, the endpoint with the fewest failures is chosen.
         """
         self.leader = leader or self.leader
-        its = [one for one in self._all if leader is not None and one.name == leader]
-        if healthy := [one for one in its if one.unhealthy_until <= self._clock()]:
-            self.preferred = min(healthy, key=lambda one: one.failures)
+        leader_endpoints = [endpoint for endpoint in self._all if leader is not None and endpoint.name == leader]
+        if healthy := [endpoint for endpoint in leader_endpoints if endpoint.unhealthy_until <= self._clock()]:
+            self.preferred = min(healthy, key=lambda endpoint: endpoint.failures)
 
 
 def _distance(endpoint: Endpoint) -> float:

@@ -34,7 +34,7 @@ FEED_BEHIND_S = 5.0
 """How long the client waits for a peer that lags behind what the client has already seen."""
 _FEED_MESSAGE_BYTES_MAX = 64 << 20
 # Temporary errors, after which another peer may serve the request.
-_ELSEWHERE = (errors.Unavailable, errors.TooManyRequests, errors.Indefinite)
+_TEMPORARY_ERRORS = (errors.Unavailable, errors.TooManyRequests, errors.Indefinite)
 _EVERY_IMAGE = FeedFilter(kinds=frozenset({"image"}))
 
 
@@ -90,7 +90,7 @@ class FeedRequests(Requests):
             began = time.monotonic()
             try:
                 chunk = await self._read_chunk({**params, "limit": size.rows, "after": after}, start)
-            except _ELSEWHERE as error:
+            except _TEMPORARY_ERRORS as error:
                 if on_failure is None:
                     raise
                 size.record_failure()
@@ -162,7 +162,7 @@ class FeedRequests(Requests):
                 is_cursor_outdated = error.details.get("epoch", 0) >= feed.cursor.epoch
                 if is_cursor_outdated or all(reader.url in outdated for reader in self.endpoints.readers()):
                     raise
-            except (*_ELSEWHERE, aiohttp.ClientError, ConnectionError, TimeoutError) as error:
+            except (*_TEMPORARY_ERRORS, aiohttp.ClientError, ConnectionError, TimeoutError) as error:
                 endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
                 self.endpoints.avoid(endpoint)
                 outdated.clear()  # they may have joined the new epoch since
@@ -200,20 +200,20 @@ class FeedRequests(Requests):
             self.paths[address_of(endpoint.url)], FEED_SILENCE_S + self.endpoints.slack_s, limits_connect=False
         )
         async with timeout:
-            answer = await self.http().request(
+            response = await self.http().request(
                 method, url, params=query_of(query), data=body, headers=headers, timeout=self._connect_timeout(endpoint)
             )
-        async with answer:
+        async with response:
             if not self._any_cluster:
-                self.cluster.check_response(answer.headers)
-            if answer.status != 200:
+                self.cluster.check_response(response.headers)
+            if response.status != 200:
                 async with timeout:
-                    raise error_of(answer, await read_body(answer, timeout, self.traffic))
+                    raise error_of(response, await read_body(response, timeout, self.traffic))
             self._feed_timeout = timeout
             unpacker = msgpack.Unpacker(max_buffer_size=_FEED_MESSAGE_BYTES_MAX)
             while True:
                 async with timeout:
-                    messages = await self._receive(answer, unpacker, timeout)
+                    messages = await self._receive(response, unpacker, timeout)
                 if not messages:
                     return
                 for message in _decompressed(messages):
@@ -225,10 +225,10 @@ class FeedRequests(Requests):
                         return
 
     async def _receive(
-        self, answer: aiohttp.ClientResponse, unpacker: msgpack.Unpacker, timeout: RequestTimeout
+        self, response: aiohttp.ClientResponse, unpacker: msgpack.Unpacker, timeout: RequestTimeout
     ) -> list[Document]:
         """Wait for at least one whole feed message, and return all that have arrived; [] if the peer ends the feed."""
-        while data := await answer.content.readany():
+        while data := await response.content.readany():
             timeout.record_progress()
             self.traffic.received_bytes += len(data)
             unpacker.feed(data)

@@ -43,9 +43,9 @@ class HeartbeatSocket:
 
     def __init__(self) -> None:
         self._url: str | None = None
-        self._keeping: asyncio.Task[None] | None = None
-        self._idle: aiohttp.ClientWebSocketResponse | None = None
-        self._unwanted = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._idle_socket: aiohttp.ClientWebSocketResponse | None = None
+        self._should_close = asyncio.Event()
         self._open_at = 0.0
 
     def open(self, session: aiohttp.ClientSession, url: str, headers: Mapping[str, str]) -> None:
@@ -53,13 +53,13 @@ class HeartbeatSocket:
 
         Does nothing if a WebSocket exists, or if the delay before reopening has not passed.
         """
-        if (self._keeping is None or self._keeping.done()) and time.monotonic() >= self._open_at:
+        if (self._task is None or self._task.done()) and time.monotonic() >= self._open_at:
             self._url = url
             self._open_at = time.monotonic() + REOPEN_S
-            self._unwanted.clear()
-            self._keeping = asyncio.create_task(self._keep(session, url, headers))
+            self._should_close.clear()
+            self._task = asyncio.create_task(self._hold_open(session, url, headers))
 
-    async def _keep(self, session: aiohttp.ClientSession, url: str, headers: Mapping[str, str]) -> None:
+    async def _hold_open(self, session: aiohttp.ClientSession, url: str, headers: Mapping[str, str]) -> None:
         try:
             async with asyncio.timeout(_OPEN_MAX_S):
                 socket = await session.ws_connect(url, headers=headers, max_msg_size=_ANSWER_BYTES_MAX)
@@ -67,10 +67,10 @@ class HeartbeatSocket:
             logger.info("heartbeats stay single requests, since %s opens no WebSocket: %s", url, cause_of(error))
             return
         try:
-            self._idle = socket
-            await self._unwanted.wait()
+            self._idle_socket = socket
+            await self._should_close.wait()
         finally:
-            self._idle = None
+            self._idle_socket = None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_CLOSE_MAX_S):
                     await socket.close()
@@ -81,8 +81,8 @@ class HeartbeatSocket:
         Returns None if the caller must send an HTTP request instead. A missing response closes the WebSocket: a late
         response would be attributed to the next heartbeat, and the gateway's catalogue would seem newer than it is.
         """
-        socket = self._idle
-        self._idle = None
+        socket = self._idle_socket
+        self._idle_socket = None
         if socket is None:
             return None
         answer = None
@@ -97,15 +97,15 @@ class HeartbeatSocket:
             pass
         finally:
             if answer is None:
-                self._unwanted.set()
+                self._should_close.set()
             else:
-                self._idle = socket
+                self._idle_socket = socket
                 self._open_at = 0.0
         return answer
 
     async def close(self) -> None:
         """Close the WebSocket, and prevent it from being reopened."""
         self._open_at = float("inf")
-        if self._keeping is not None:
-            self._keeping.cancel()
-            await asyncio.wait([self._keeping])
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])

@@ -52,7 +52,7 @@ class ImageRequests(IdRequests):
 
     async def create_image(self, /, *, key: str | None = None, **fields: Any) -> Image:
         """Create an image from `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number` and `locations`."""
-        return _written(await self.request("POST", "images", body=fields, key=key or new_key()))
+        return _written_image(await self.request("POST", "images", body=fields, key=key or new_key()))
 
     async def get_image(
         self, ref: Ref, *, consistency: str = "linearizable", max_staleness: float | None = None
@@ -61,15 +61,15 @@ class ImageRequests(IdRequests):
 
         `max_staleness`, in seconds, applies to the consistency "bounded".
         """
-        path, params = _image(ref)
-        asked = {**params, "consistency": consistency, "max_staleness": max_staleness}
-        answer = await self.request("GET", path, params=asked)
+        path, params = _path_and_params(ref)
+        query = {**params, "consistency": consistency, "max_staleness": max_staleness}
+        answer = await self.request("GET", path, params=query)
         image: Image = answer["image"]
         return image
 
     async def image_history(self, ref: Ref) -> History:
         """Return who did what to an image, also to a deleted one. Raises ImageNotFound."""
-        path, params = _image(ref)
+        path, params = _path_and_params(ref)
         acts: list[Act] = []
         async for page in self._pages(f"{path}/history", **params, after=0):
             acts += page["acts"]
@@ -94,17 +94,17 @@ class ImageRequests(IdRequests):
 
         Raises Conflict if one of them has changed since `base_version`.
         """
-        path, params = _image(ref)
+        path, params = _path_and_params(ref)
         body = {"set": dict(set or {}), "unset": list(unset), **more}
         if base_version is not None:
             body["base_version"] = base_version
-        return _written(await self.request("PATCH", path, params=params, body=body, key=key or new_key()))
+        return _written_image(await self.request("PATCH", path, params=params, body=body, key=key or new_key()))
 
     async def delete_image(
         self, ref: Ref, *, base_version: int | None = None, force: bool = False, key: str | None = None
     ) -> ImageRemoved:
         """Delete an image. Its number and UUID are never used again."""
-        path, params = _image(ref)
+        path, params = _path_and_params(ref)
         headers = {} if base_version is None else {"If-Match": str(base_version)}
         if force:
             params["force"] = "true"
@@ -175,11 +175,11 @@ class ImageRequests(IdRequests):
     async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
         """Yield the images whose import the zone has neither finished nor withdrawn, by UUID."""
         async for page in self._pages(path_of("zones", zone, "imports"), limit=_IMPORTS_MAX, after=after):
-            for one in page["imports"]:
-                yield one
+            for unfinished in page["imports"]:
+                yield unfinished
 
 
-def _written(ok: Document) -> Image:
+def _written_image(ok: Document) -> Image:
     """Return the image in the response to a write.
 
     Raises ImageDeleted if the write was a retry, and the image has been deleted since the first attempt.
@@ -193,7 +193,7 @@ def _written(ok: Document) -> Image:
     return image
 
 
-def _image(ref: Ref) -> tuple[str, dict[str, Any]]:
+def _path_and_params(ref: Ref) -> tuple[str, dict[str, Any]]:
     """Return the URL path and the query parameters that identify an image."""
     if not isinstance(ref, Mapping):
         return path_of("images", ref), {}

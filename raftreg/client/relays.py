@@ -51,9 +51,9 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
 
     Returns None if no peer relays it. The caller must then try the leader, since only the leader's refusal is final.
     """
-    ends = time.monotonic() + deadline_s
+    deadline = time.monotonic() + deadline_s
     while (endpoint := _next_relay(client)) is not None:
-        left_s = ends - time.monotonic()
+        left_s = deadline - time.monotonic()
         if left_s <= 0:
             break
         try:
@@ -83,11 +83,11 @@ def _next_relay(client: Requests) -> Endpoint | None:
     now = time.monotonic()
     endpoints = client.endpoints
 
-    def may_relay(one: Endpoint) -> bool:
-        is_measured = one.rtt_s is not None and one.name != endpoints.leader
-        return is_measured and one.relays_at <= now and not (one.is_observer and client.misses_voters)
+    def may_relay(candidate: Endpoint) -> bool:
+        is_measured = candidate.rtt_s is not None and candidate.name != endpoints.leader
+        return is_measured and candidate.relays_at <= now and not (candidate.is_observer and client.misses_voters)
 
     nearest = client.nearest()
     if may_relay(nearest):
         return nearest
-    return min(filter(may_relay, endpoints), key=lambda one: one.rank, default=None)
+    return min(filter(may_relay, endpoints), key=lambda endpoint: endpoint.rank, default=None)

@@ -63,14 +63,14 @@ _SINGLE_CONNECT_S = 3.0
 _ATTEMPT_MAX_S = 1200.0
 _READS = frozenset({"GET", "HEAD"})
 # Errors after which the request was surely not applied, and can succeed once there is a leader.
-_NOT_NOW = (errors.NotLeader, errors.NoQuorum)
+_NO_LEADER_ERRORS = (errors.NotLeader, errors.NoQuorum)
 # The first measurement may include the round trips for a new connection.
 _MEASUREMENTS = 2
 # Routes that a gateway uses for each image. In a large cloud a follower forwards them, except for large batches.
 _FORWARDED = ("/operations", "/deletions", "/by-data")
 _FORWARDED_BYTES_MAX = 8192
 # Routes that a starting gateway uses. In a large cloud they are requested one at a time, over one connection.
-_IN_LINE = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
+_STARTUP_ROUTES = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
 _PROCESS = secrets.token_hex(8)
 _KEYS = itertools.count()
@@ -169,7 +169,7 @@ class Requests:
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._heartbeats = HeartbeatSocket()
-        self._lines: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._startup_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     @property
     def moved(self) -> frozenset[str]:
@@ -240,7 +240,7 @@ class Requests:
             near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
         if deadline_s is None:
             deadline_s = self._deadline_s + 2 * self.endpoints.slack_s
-        answer = await self._persist(attempt, repeatable, near, deadline_s, work_s)
+        answer = await self._send_with_retries(attempt, repeatable, near, deadline_s, work_s)
         self.misses_voters &= near
         return answer
 
@@ -259,57 +259,57 @@ class Requests:
         """Fetch all pages of the listing `name`, and merge their rows into one dictionary."""
         return {key: row async for page in self._pages(name, **params) for key, row in page[name].items()}
 
-    async def _persist(
+    async def _send_with_retries(
         self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float, work_s: float
     ) -> Document:
         """Send a request, with retries until it succeeds, is refused, must not be repeated, or the deadline is near."""
         began = time.monotonic()
         deadline = began + deadline_s
         attempt.deadline = None if self._is_adaptive else deadline
-        patience = work_s + self._attempt_s + 2 * self.endpoints.slack_s
+        idle_timeout_s = work_s + self._attempt_s + 2 * self.endpoints.slack_s
         ever_sent = False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         asked = set[str]()
-        strangers = set[str]()
-        last: errors.RegistryError | None = None
+        foreign_urls = set[str]()
+        last_error: errors.RegistryError | None = None
         forwarder = self._forwarder(attempt) if repeatable else None
         while True:
-            left = deadline - time.monotonic()
+            left_s = deadline - time.monotonic()
             endpoint = forwarder or (self.nearest(asked) if near else self._leading(asked))
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
             try:
-                return await self.once(attempt, endpoint, min(left, patience) if repeatable else left)
+                return await self.once(attempt, endpoint, min(left_s, idle_timeout_s) if repeatable else left_s)
             except errors.Indefinite as error:
                 ever_sent = ever_sent or attempt.sent
                 self.misses_voters |= attempt.silent and not near
                 # An earlier error is more informative than an attempt that the deadline interrupted.
-                if last is None or not attempt.silent or (left >= patience and not strangers):
-                    last = error
+                if last_error is None or not attempt.silent or (left_s >= idle_timeout_s and not foreign_urls):
+                    last_error = error
                 if attempt.silent or near:
                     self.endpoints.avoid(endpoint)
                 if attempt.sent and not repeatable:
                     raise
-                patience *= 2
+                idle_timeout_s *= 2
             except (errors.Unavailable, errors.TooManyRequests, errors.StorageFull) as error:
-                last = error
-                if not self._elsewhere(endpoint, error, near):
-                    raise self._given_up(last, attempt, ever_sent) from None
+                last_error = error
+                if not self._fail_over(endpoint, error, near):
+                    raise self._final_error(last_error, attempt, ever_sent) from None
             except errors.WrongCluster as error:
-                last = error
+                last_error = error
                 ever_sent = ever_sent or attempt.sent
                 error.definite = attempt.method == "GET" or not ever_sent
-                strangers.add(endpoint.url)
+                foreign_urls.add(endpoint.url)
                 self.endpoints.avoid(endpoint)
-                if (attempt.sent and not repeatable) or all(known.url in strangers for known in self.endpoints):
+                if (attempt.sent and not repeatable) or all(known.url in foreign_urls for known in self.endpoints):
                     raise
             except errors.Forbidden as error:
                 # A follower of release 32406e3 forwards an operator's request, which newer leaders accept only
                 # directly.
-                is_last = asked.issuperset(one.url for one in self.endpoints.voters())
+                is_last = asked.issuperset(candidate.url for candidate in self.endpoints.voters())
                 if forwarder is None and (is_last or not error.message.endswith("send them to the leader itself")):
                     raise
-                last = error
+                last_error = error
             forwarder = None
             if self._is_adaptive:
                 # A heartbeat's purpose is to notice a stall, and the next heartbeat is its retry.
@@ -317,14 +317,14 @@ class Requests:
                 deadline = max(deadline, began + stalls * self.paths[address_of(endpoint.url)].stall_s)
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
             candidates = self.endpoints.readers() if near else self.endpoints.voters()
-            if asked.issuperset(one.url for one in candidates):
+            if asked.issuperset(candidate.url for candidate in candidates):
                 asked.clear()
                 delay = backoff.next_s()
             if time.monotonic() + delay + ATTEMPT_MIN_S >= deadline:
-                raise self._given_up(last, attempt, ever_sent)
+                raise self._final_error(last_error, attempt, ever_sent)
             await asyncio.sleep(delay)
             if self._session is not None and self._session.closed:
-                raise self._given_up(errors.Unreachable("the client was closed"), attempt, ever_sent)
+                raise self._final_error(errors.Unreachable("the client was closed"), attempt, ever_sent)
 
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
         """Return the follower that should forward this small request to the leader, or None to send it directly.
@@ -338,7 +338,7 @@ class Requests:
         return follower if is_small and attempt.path.endswith(_FORWARDED) else None
 
     @staticmethod
-    def _given_up(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:
+    def _final_error(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:
         """Return the error to raise when retries end. It is indefinite if an earlier attempt may have been applied."""
         if attempt.method == "GET" or not ever_sent:
             last.definite = True
@@ -350,11 +350,11 @@ class Requests:
             )
         return last
 
-    def _elsewhere(self, endpoint: Endpoint, error: errors.RegistryError, near: bool) -> bool:
+    def _fail_over(self, endpoint: Endpoint, error: errors.RegistryError, near: bool) -> bool:
         """Prepare a retry at another endpoint after a definite refusal. Return False if no other endpoint can help."""
         if near:
             self.endpoints.avoid(endpoint)
-        elif isinstance(error, _NOT_NOW):
+        elif isinstance(error, _NO_LEADER_ERRORS):
             self.endpoints.prefer(error.details.get("leader"))
         else:
             return False
@@ -418,7 +418,7 @@ class Requests:
         wait_s = total_s if attempt.is_ahead else min(total_s, timeout.limit_s())
         headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(wait_s * 1000)))}
         try:
-            async with timeout, self._line(attempt, endpoint):
+            async with timeout, self._startup_lock(attempt, endpoint):
                 answer = await self._exchange(attempt, endpoint, headers, timeout)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
@@ -429,7 +429,7 @@ class Requests:
             if not timeout.has_connected and attempt.message is None:
                 raise _unreachable(endpoint, error) from None
             attempt.sent = True
-            raise _lost(attempt, endpoint, error) from None
+            raise _no_response_error(attempt, endpoint, error) from None
         except asyncio.CancelledError:
             # A caller whose own timeout is shorter would otherwise be sent to a silent peer again and again.
             if time.monotonic() - began >= max(ATTEMPT_S, path.stall_s):
@@ -443,7 +443,7 @@ class Requests:
             endpoint.may_be_far = False
         return answer
 
-    def _line(self, attempt: Attempt, endpoint: Endpoint) -> contextlib.AbstractAsyncContextManager[None]:
+    def _startup_lock(self, attempt: Attempt, endpoint: Endpoint) -> contextlib.AbstractAsyncContextManager[None]:
         """Return the lock that serializes a gateway's startup requests to an endpoint, or a no-op context.
 
         The lock is used only in a large cloud, so that these requests share one connection.
@@ -451,9 +451,9 @@ class Requests:
         if (
             self.endpoints.slack_s
             and attempt.message is None
-            and (attempt.method == "PUT" or attempt.path.endswith(_IN_LINE))
+            and (attempt.method == "PUT" or attempt.path.endswith(_STARTUP_ROUTES))
         ):
-            return self._lines[endpoint.url]
+            return self._startup_locks[endpoint.url]
         return contextlib.nullcontext()
 
     def _connect_timeout(self, endpoint: Endpoint, *, is_single: bool = False) -> aiohttp.ClientTimeout:
@@ -468,33 +468,33 @@ class Requests:
         self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str], timeout: RequestTimeout
     ) -> Document:
         url = endpoint.url + attempt.path
-        short = None if attempt.message is None else await self._heartbeats.ask(url, attempt.message)
-        if short is not None:
-            self._heard(endpoint, short.headers)
-            attempt.answered.update(short.headers)
-            return short.lease
+        socket_response = None if attempt.message is None else await self._heartbeats.ask(url, attempt.message)
+        if socket_response is not None:
+            self._record_response(endpoint, socket_response.headers)
+            attempt.answered.update(socket_response.headers)
+            return socket_response.lease
         # A request to one particular peer, such as for its status, is not restricted to the client's cluster.
         is_checked = not (self._any_cluster or attempt.is_single)
         if is_checked:
             headers |= self.cluster.headers
-        async with await self._send(attempt, endpoint, headers) as answer:
-            if is_checked and (self.cluster.cluster_id or answer.status < 400):
-                attempt.sent = answer.status < 400 or answer.status in (500, 504)
-                self.cluster.check_response(answer.headers)
-            here = answer.history[0] if answer.history else answer
-            endpoint.name = here.headers.get(wire.HEADER_PEER, endpoint.name)
-            if answer.history:  # an operator's write was redirected to the leader
-                self.endpoints.named(str(answer.url.origin()), answer.headers.get(wire.HEADER_PEER))
-            self._heard(endpoint, answer.headers)
-            data = await read_body(answer, timeout, self.traffic)
-            if answer.status < 400:
-                document = _decoded(data, answer, attempt)
-                leads = endpoint.name == answer.headers.get(wire.HEADER_LEADER)
+        async with await self._send(attempt, endpoint, headers) as response:
+            if is_checked and (self.cluster.cluster_id or response.status < 400):
+                attempt.sent = response.status < 400 or response.status in (500, 504)
+                self.cluster.check_response(response.headers)
+            first_response = response.history[0] if response.history else response
+            endpoint.name = first_response.headers.get(wire.HEADER_PEER, endpoint.name)
+            if response.history:  # an operator's write was redirected to the leader
+                self.endpoints.named(str(response.url.origin()), response.headers.get(wire.HEADER_PEER))
+            self._record_response(endpoint, response.headers)
+            data = await read_body(response, timeout, self.traffic)
+            if response.status < 400:
+                document = _decode_success(data, response, attempt)
+                leads = endpoint.name == response.headers.get(wire.HEADER_LEADER)
                 if attempt.message is not None and (leads or "relay" in document):
                     self._heartbeats.open(self.http(), url, self.headers)
-                attempt.answered.update(answer.headers)
+                attempt.answered.update(response.headers)
                 return document
-            error = error_of(answer, data)
+            error = error_of(response, data)
             attempt.sent = not error.definite
             if isinstance(error, errors.BadRequest) and error.message.startswith(wire.BODY_TIMEOUT):
                 raise errors.Unreachable(f"the link to {endpoint.url} is too slow: {error.message}")
@@ -522,7 +522,7 @@ class Requests:
             return await self._send(attempt, endpoint, headers)
         return response
 
-    def _heard(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
+    def _record_response(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
         """Mark the endpoint as healthy, and update the leader and the voters' URLs from the response headers."""
         self.endpoints.answered(endpoint)
         # A peer without a leader may be outdated, or have been removed itself.
@@ -557,13 +557,13 @@ async def _only_tls(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandl
     return await handler(request)
 
 
-def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> Document:
+def _decode_success(data: bytes, response: aiohttp.ClientResponse, attempt: Attempt) -> Document:
     """Decode the body of a successful response. If that fails, raise InternalError: the outcome is unknown."""
     try:
-        document: Document = wire.decode_answer(data, answer.headers.get("Content-Type", ""))
+        document: Document = wire.decode_answer(data, response.headers.get("Content-Type", ""))
     except errors.BadRequest as error:
         attempt.sent = True
-        raise errors.InternalError(f"{answer.url.origin()} sent an answer that can't be decoded: {error}") from None
+        raise errors.InternalError(f"{response.url.origin()} sent an answer that can't be decoded: {error}") from None
     return document
 
 
@@ -604,7 +604,7 @@ def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
     return errors.Unreachable(f"{endpoint.url} cannot be reached: {shared_resolver().explain(host, error)}")
 
 
-def _lost(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:
+def _no_response_error(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:
     """Return the error for a request that got no response: Unreachable for a GET, otherwise OutcomeUnknown."""
     why = f"{endpoint.url} gave no answer: {cause_of(error)}"
     if attempt.method == "GET":

@@ -49,7 +49,7 @@ class SharedAllocations:
         try:
             return await self._send(count, deadline_s)
         finally:
-            self._pass_on(1)
+            self._schedule_next(1)
 
     def close(self) -> None:
         """Fail the allocations that still wait, and cancel the shared request in flight."""
@@ -60,7 +60,7 @@ class SharedAllocations:
         if self._request is not None:
             self._request.cancel()
 
-    def _pass_on(self, served: int) -> None:
+    def _schedule_next(self, served: int) -> None:
         """Schedule the next shared request after a request for `served` callers has ended.
 
         These callers get one loop iteration to join it. Nothing is scheduled for a lone caller while no other waits.
@@ -115,7 +115,7 @@ class SharedAllocations:
             else:
                 result.set_result((first, first + count - 1))
                 first += count
-        self._pass_on(len(callers))
+        self._schedule_next(len(callers))
 
 
 def _not_sent(reason: str) -> errors.Unreachable:

@@ -167,7 +167,7 @@ class SyncPrefetchedIds:
         self._client = client
         self._reserve = reserve
         self._by_process: dict[object, PrefetchedIds] = {}
-        self._own()
+        self._ids_of_process()
 
     @property
     def remaining(self) -> int:
@@ -178,10 +178,10 @@ class SyncPrefetchedIds:
         return self
 
     def __next__(self) -> int:
-        ids = self._own()
+        ids = self._ids_of_process()
         return ids.take() or self._client._worker().call(ids.__anext__)
 
-    def _own(self) -> PrefetchedIds:
+    def _ids_of_process(self) -> PrefetchedIds:
         if _process not in self._by_process:  # threads that race here all use the first result
             self._by_process.setdefault(_process, _blocking(Client.prefetch_ids)(self._client, self._reserve))
         return self._by_process[_process]

@@ -141,7 +141,7 @@ class ZoneRequests(Requests):
         if one can. Raises GatewayTooOld if the level in force is higher.
         """
         body = {"gateway": gateway, "level": level}
-        answered = dict[str, str]()
+        response_headers = dict[str, str]()
         fields = msgspec.to_builtins(report)
         path = path_of("zones", zone, "heartbeat")
         if relay:
@@ -153,11 +153,11 @@ class ZoneRequests(Requests):
                 query_of({**(fields or {}), "relay": True}),
                 wire.pack(body),
                 {**self.headers, "Content-Type": wire.MSGPACK},
-                answered,
+                response_headers,
                 wire.pack(body | {"report": fields, "relay": True}) if is_regular else None,
             )
             if (lease := await relayed(self, attempt, deadline_s)) is not None:
-                return cast(Lease, lease | {"state": _state(answered)})
+                return cast(Lease, lease | {"state": _state(response_headers)})
             deadline_s -= time.monotonic() - began
             if deadline_s <= 0:
                 raise errors.Unreachable("no answer in time")
@@ -168,10 +168,10 @@ class ZoneRequests(Requests):
             body=body,
             safe=True,
             deadline_s=deadline_s,
-            answered=answered,
+            answered=response_headers,
             message=wire.pack(body | {"report": fields}) if is_regular else None,
         )
-        return cast(Lease, document | {"state": _state(answered)})
+        return cast(Lease, document | {"state": _state(response_headers)})
 
     async def open_session(
         self,
@@ -258,15 +258,15 @@ class ZoneRequests(Requests):
         return results
 
 
-def _state(answered: Mapping[str, str]) -> AppliedState | None:
+def _state(headers: Mapping[str, str]) -> AppliedState | None:
     """Return a peer's epoch, revision and staleness from its response headers, or None if the staleness is unknown."""
-    staleness = answered.get(wire.HEADER_STALENESS)
+    staleness = headers.get(wire.HEADER_STALENESS)
     if staleness is None:
         return None
-    epoch = int(answered[wire.HEADER_EPOCH])
-    revision = int(answered[wire.HEADER_REVISION])
+    epoch = int(headers[wire.HEADER_EPOCH])
+    revision = int(headers[wire.HEADER_REVISION])
     # The header is rounded to milliseconds. The staleness may be too high, but not too low.
     state: AppliedState = {"epoch": epoch, "revision": revision, "staleness_s": float(staleness) + 0.0005}
-    if wire.HEADER_CLUSTER in answered:
-        state["cluster_id"] = answered[wire.HEADER_CLUSTER]
+    if wire.HEADER_CLUSTER in headers:
+        state["cluster_id"] = headers[wire.HEADER_CLUSTER]
     return state

@@ -92,7 +92,7 @@ ALL = FeedFilter()
 def parse_filter(values: Callable[[str], Sequence[str]], values_max: int, prefix: str = "") -> FeedFilter:
     """Parse a feed filter from query parameters; `values` returns all values of a parameter. Raises BadRequest."""
 
-    def taken(name: str, known: Collection[str] | None) -> frozenset[str]:
+    def parse_values(name: str, known: Collection[str] | None) -> frozenset[str]:
         name = prefix + name
         chosen = values(name)
         if len(chosen) > values_max:
@@ -104,5 +104,5 @@ def parse_filter(values: Callable[[str], Sequence[str]], values_max: int, prefix
                 raise errors.BadRequest(f"{name} must have 1 to {MEMBER_CHARS_MAX} characters")
         return frozenset(chosen)
 
-    kinds, tenants, visibilities = map(taken, FILTERS, (KINDS, None, VISIBILITIES))
+    kinds, tenants, visibilities = map(parse_values, FILTERS, (KINDS, None, VISIBILITIES))
     return FeedFilter(kinds, tenants, visibilities)

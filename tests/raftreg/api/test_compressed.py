@@ -76,7 +76,7 @@ async def test_an_optional_body_is_the_same_when_its_handler_runs_again(plain, m
         await handler(request)
         return await handler(request)
 
-    monkeypatch.setattr("raftreg.api.admission.RegistryAdmission._at_the_leader", handle_twice)
+    monkeypatch.setattr("raftreg.api.admission.RegistryAdmission._handle_or_forward", handle_twice)
     async with Client(plain.urls) as client:
         await client.register_gateway("fra", "fra-1", "https://fra:1")
         assert (await client.heartbeat("fra", "fra-1", level=99))["gateway"] == "fra-1"

@@ -36,7 +36,7 @@ async def test_a_zone_gets_each_image_once_over_a_link_that_breaks_during_large_
         return await self.once(attempt, self.endpoints.preferred, 60)
 
     monkeypatch.setattr(Client, "once", breaking)
-    monkeypatch.setattr(Client, "_persist", without_retries)
+    monkeypatch.setattr(Client, "_send_with_retries", without_retries)
     async with running(tmp_path / "fra", registry=cluster, retry_delay_min_s=0.001, retry_delay_max_s=0.01) as zone:
         await zone.drained()
         assert zone.gateway.status.document()["catalogue_images"] == IMAGES

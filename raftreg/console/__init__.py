@@ -1,1 +1,1 @@
-"""The console: one static page for peers and gateways, and what it shows of the registry."""
+"""The web console: a static page that peers and gateways serve, and the registry data that it displays."""

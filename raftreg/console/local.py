@@ -1,7 +1,7 @@
-"""The console on the operator's own machine, so that the browser needs no certificate.
+"""Serves the web console on the operator's own machine, so that the browser needs no client certificate.
 
-It only reads, with the certificate of its client, and outlives the failure of any peer. Other users of the machine and
-other web pages can reach its port, so every request for data needs its token.
+The server only reads, using the certificate of its registry client, and survives the failure of any peer. Other users
+of the machine and other web pages can reach its port, so every request for data needs a token.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from raftreg.protocol import wire
 
 TOKEN_HEADER = "X-Auth-Token"
 _READ_MAX_S = 2.5
-"""For a page of images, with the change to another peer. The page waits a little longer."""
+"""The deadline for reading images from the registry, including failover. The browser waits a little longer."""
 
 
 def build_local_app(registry: Client, token: str) -> web.Application:
-    """Return the application, which has those routes of the registry's API that the page reads."""
+    """Build the application that serves the console's page, and proxies the registry routes that the page reads."""
     overview = Overview(registry)
 
     @web.middleware

@@ -1,4 +1,4 @@
-"""The registry at a glance: the status of every peer, and the zones and latest changes that the leader knows."""
+"""Builds the console's overview: the status of every peer, and the leader's view of zones and recent changes."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from raftreg.client.requests import Attempt, Document
 from raftreg.protocol import wire
 
 ANSWER_MAX_S = 1.0
-"""A peer that takes longer counts as away. Enough for a new connection across an ocean."""
+"""The timeout after which a peer counts as unreachable. It suffices for a new connection across an ocean."""
 FAR_ANSWER_MAX_S = 3.0
-"""The same if no peer has answered in that time, as over a satellite."""
+"""The timeout of a second attempt if no peer has responded within `ANSWER_MAX_S`, as over a satellite link."""
 REUSE_S = 0.2
-"""For so long an overview serves further callers, so that the peers' work does not grow with the number of pages."""
+"""How long an overview is cached, so that the peers' load does not grow with the number of open consoles."""
 _OF_PEER = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
 
 
 class Overview:
-    """Asks the peers through `registry`, which `close` closes."""
+    """Collects and caches the status of all peers for the console. `close` also closes the client `registry`."""
 
     def __init__(self, registry: Client) -> None:
         self._registry = registry
@@ -33,9 +33,10 @@ class Overview:
         await self._registry.close()
 
     async def document(self) -> Document:
-        """Return {"leader", "peers": [peer...], "activity", "recent_backup"}. Raises Unavailable if no peer answers.
+        """Return the overview: {"leader", "peers", "activity", "recent_backup"}. Raises Unavailable if no peer
+        responds.
 
-        `activity` is that of the leader, or of the peer with the latest state; None if that has just failed.
+        `activity` comes from the leader, or else the peer with the latest state. It is None if that request fails.
         """
         async with self._asking:
             if time.monotonic() - self._last[0] > REUSE_S:
@@ -47,7 +48,10 @@ class Overview:
         return found
 
     async def _asked(self) -> Document | str:
-        """Return the document, or why there is none. That is reused too, or callers would queue for silent peers."""
+        """Query the peers, and return the overview, or an error message if none responds.
+
+        The error is returned so that it is cached too. Otherwise callers would queue up, each waiting for a timeout.
+        """
         answers = await self._registry.peer_status(ANSWER_MAX_S)
         if not any(isinstance(answer, dict) for answer in answers.values()):
             answers = await self._registry.peer_status(FAR_ANSWER_MAX_S)
@@ -77,12 +81,18 @@ class Overview:
 
 
 def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
-    """Sorts the peer last whose word counts. A deposed leader may not know its successor yet."""
+    """Return a sort key that is highest for the peer whose status is the most authoritative.
+
+    The term breaks ties between leaders, since a deposed leader may not know its successor yet.
+    """
     return status["epoch"], status["role"] == "leader", status["leader"] is not None, status["term"], status["applied"]
 
 
 def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, str]) -> list[Document]:
-    """Return the voters, then learners and observers. `connected` and `lag` are by the leader's word."""
+    """Return the overview's entry for each peer: voters first, then learners and observers.
+
+    `connected` and `lag` come from the status `best`, and are None unless that is the leader's.
+    """
     voters = best["voters"]["names"]
     learners = best["voters"]["learners"]
     links = best["peers"] | best["observers"] if best["role"] == "leader" else None

@@ -1,4 +1,4 @@
-"""The files of the console over HTTP. They hold no data, so they need no credentials."""
+"""Serves the static files of the web console. They hold no data, so they need no credentials."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from aiohttp import web
 
 PATH = "/console/"
 ROUTES = (PATH.rstrip("/"), PATH, PATH + "{file}")
-"""The canonical paths."""
+"""The path patterns of the console's routes, in aiohttp's canonical form."""
 Source = Literal["registry", "gateway"]
 
 _FILES = importlib.resources.files("raftreg.console") / "static"
@@ -29,7 +29,10 @@ _HEADERS = {
 
 
 class Page:
-    """Handlers of /console/. The page imports `source.js`, which is the module for the API of this server."""
+    """Serves the console's static files at /console/.
+
+    The page imports `source.js`, which is an alias of `registry.js` or `gateway.js`, depending on `source`.
+    """
 
     def __init__(self, source: Source) -> None:
         # Read at the start: an upgrade may replace the files while this process still runs the older release.
@@ -44,7 +47,7 @@ class Page:
         ]
 
     async def enter(self, _request: web.Request) -> web.Response:
-        """The redirection is relative, since a proxy may have put a prefix before the path."""
+        """Redirect to the console's page. The location is relative, since a proxy may have added a path prefix."""
         return web.Response(status=302, headers={"Location": PATH.lstrip("/")})
 
     async def file(self, request: web.Request) -> web.Response:

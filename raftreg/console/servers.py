@@ -1,4 +1,4 @@
-"""The report by server, as much of it as the console shows."""
+"""Summarizes the report on servers and their backups for the console."""
 
 from __future__ import annotations
 
@@ -15,15 +15,18 @@ from raftreg.state.tables import View
 SERVERS_MAX = 8
 ZONES_MAX = 6
 STOPPED_S = 36 * 3600
-"""As in the alert BackupRunStopped."""
+"""The time without a backup run after which a zone's backups count as stopped, as in the alert BackupRunStopped."""
 REUSE_TIMES = 20
-"""A result is reused for so many times what it took: 5,000 zones take a tenth of a second."""
+"""How long a summary is cached, as a multiple of the time that it took. With 5,000 zones it takes 0.1 s."""
 REUSE_MAX_S = 15.0
-"""As a zone's lease. A process that was stalled during a report must not keep it for minutes."""
+"""The longest time that a summary is cached, equal to a zone's lease.
+
+Without this limit, a process that stalled during a report would keep the result for minutes.
+"""
 
 
 class ServerSummary:
-    """Makes the summary for all pages, with a bounded part of the peer's time."""
+    """Computes the console's summary of servers, and caches it so that it takes a bounded share of the peer's time."""
 
     def __init__(self, view: Callable[[], View], now_us: Callable[[], int]) -> None:
         self._view = view
@@ -32,7 +35,11 @@ class ServerSummary:
         self._reused_until = float("-inf")
 
     def document(self) -> Document | None:
-        """Return {"time", "sums" with the worst zones, "zones_more", "worst"}; None below the level of servers."""
+        """Return the summary of servers, or None if the feature level in force does not track servers.
+
+        It has "time", "sums" (with only the zones most at risk), "zones_more" (the number of zones left out), and
+        "worst" (the servers most at risk).
+        """
         if queries.level(self._view()) < backups.LEVEL:
             return None
         if (began := time.monotonic()) >= self._reused_until:
@@ -53,5 +60,6 @@ class ServerSummary:
 
 
 def _danger(sums: ZoneServers) -> tuple[bool, int, int, int]:
+    """Return a sort key that is highest for the zone whose servers are most at risk."""
     at_risk = sums["servers"] - sums["states"]["safe"] - sums["states"]["behind"]
     return (sums["last_run_s"] or 0) > STOPPED_S, at_risk, sums["without_copy"], sums["oldest_s"] or 0

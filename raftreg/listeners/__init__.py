@@ -1,1 +1,1 @@
-"""What every listener does before it works for a caller: bound connections, share places fairly, end slow transfers."""
+"""Server code shared by peers and gateways: connection limits, fair scheduling of callers, timeouts and logging."""

@@ -1,7 +1,7 @@
-"""The one step through which every request passes, between aiohttp's router and its handler.
+"""The middleware through which every request passes, between aiohttp's router and its handler.
 
-It keeps the connection in use, sends the answer, and counts and logs the request. An API adds who may ask, and what
-waits for what. Unless something contends, nothing here waits or sets a timer.
+It marks the connection as in use, sends the response, and counts and logs the request. Each API subclasses it to add
+authorization and queueing. Without contention, nothing here waits or sets a timer.
 """
 
 from __future__ import annotations
@@ -19,20 +19,23 @@ from raftreg.listeners.metrics import RequestMetrics
 
 
 class Route(NamedTuple):
-    """`path` is the pattern, such as `/v2/images/{id}`, and `name` has the method before it."""
+    """The route that a request matches. `path` is the pattern, such as `/v2/images/{id}`; `name` is "METHOD path"."""
 
     name: str
     path: str | None
 
 
 UNKNOWN = Route("unknown", None)
-# Clients poll the same URLs, and finding a route takes as long as showing an image. So many URLs are remembered.
+# Limits of the cache of routed URLs. Clients poll the same URLs, and routing takes as long as showing an image.
 _URLS_MAX = 4096
 _URL_CHARS_MAX = 256
 
 
 class Admission:
-    """`api` names the listener in the log. Routes with a path in `reads` never change anything."""
+    """The base middleware of an HTTP API: it runs the handler, sends the response, and counts and logs the request.
+
+    `api` names the listener in the log. `reads` lists the paths of routes that change nothing, whatever their method.
+    """
 
     def __init__(
         self, api: str, answers: Answers, metrics: RequestMetrics | None = None, *, reads: Collection[str] = ()
@@ -45,7 +48,10 @@ class Admission:
         self._urls: dict[tuple[str, str], tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
 
     def application(self, *inner: Middleware, body_max_bytes: int = 1 << 20) -> web.Application:
-        """The one application, still without routes, whose requests pass this step and then the `inner` middlewares."""
+        """Create the aiohttp application, still without routes, whose requests pass this middleware and then `inner`.
+
+        Call it only once: the cache of routed URLs belongs to one application.
+        """
 
         async def stamp(request: web.Request, response: web.StreamResponse) -> None:
             self.stamp(request, response)
@@ -65,24 +71,29 @@ class Admission:
         vars(app)["_handle"] = handle  # what aiohttp's server calls
         return app
 
-    # What an API adds.
+    # Hooks for subclasses.
 
     def rewritten(self, request: web.Request) -> web.Request | None:
-        """The request that is routed and served in place of this one, if any."""
+        """Return a request to route and serve in place of this one, or None to leave it unchanged. A hook for
+        subclasses.
+        """
         return None
 
     async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
-        """The handler's answer, or a refusal."""
+        """Run the handler and return its response. Subclasses override this to check, delay or refuse the request."""
         return await handler(request)
 
     def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-        """What a caller gets who has too many answers that it has not read."""
+        """Return the response to send when the caller's unread responses exceed its memory budget.
+
+        By default that is `response` itself; subclasses return an error instead.
+        """
         return response
 
     def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Add the headers of every answer, just before they are sent."""
+        """Add the API's common headers to a response, just before it is sent. A hook for subclasses."""
 
-    # The step.
+    # The middleware itself.
 
     @web.middleware
     async def _routed(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -91,8 +102,9 @@ class Admission:
         match = request.match_info
         url = request._message.path
         route = self._routes.get(match.route) or self._route(match.route)
-        comes_again = request.method == "GET" or not match  # other URLs that name something are used once
-        # Requests share the match, which only an application within another one changes.
+        # Other URLs with path parameters are used only once, and not worth caching.
+        comes_again = request.method == "GET" or not match
+        # Requests can share the match, since only a nested application modifies it.
         if comes_again and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
             if len(self._urls) >= _URLS_MAX:
                 self._urls.clear()

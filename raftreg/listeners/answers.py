@@ -1,4 +1,4 @@
-"""Sends complete answers, in bounded memory and time."""
+"""Sends HTTP responses whose bodies are in memory, with limits on the memory and time that a slow client can take."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from raftreg.listeners.request_log import broken
 from raftreg.listeners.shares import Shares
 from raftreg.service.listener_limits import ListenerLimits
 
-# The system takes megabytes at once, and other requests wait for that.
+# Size of one write. The kernel would accept megabytes in one call, and other requests would wait meanwhile.
 _PIECE_BYTES = 1 << 17
-# An answer is in memory as its body and in the buffer of its connection.
+# A response is in memory twice: as its body, and in the buffer of its connection.
 _COPIES = 2
-# With its header, it fits into the empty buffer of any connection: sending it never waits for the client.
+# A body of this size fits, with its headers, into any empty socket buffer: sending it never waits for the client.
 _SHORT_BYTES = 32 * 1024
 
 
 class LongResponse(web.StreamResponse):
-    """An answer whose body is in pieces from the start. Systems need milliseconds to provide new megabytes in one."""
+    """A response whose large body is a list of pieces, because allocating megabytes at once takes milliseconds."""
 
     def __init__(self, pieces: list[bytes], content_type: str) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class LongResponse(web.StreamResponse):
 
 
 class Answers:
-    """The answers of a process that are in memory until their clients have read them."""
+    """Sends the responses of a process, and accounts for their memory per caller until the clients have read them."""
 
     def __init__(self, connections: Connections, limits: ListenerLimits) -> None:
         self.connections = connections
@@ -44,12 +44,12 @@ class Answers:
         self._bytes = Shares(limits.answers_max_bytes)
 
     def has_room(self, request: web.Request, response: web.StreamResponse) -> bool:
-        """Whether the answer may wait in memory for its client. Answers that were begun are not counted here."""
+        """Return whether the response fits into its caller's memory budget. A response that has started always fits."""
         owner = self.connections.owner(request.protocol)
         return response.prepared or self._bytes.free_for(owner, _COPIES * (response.content_length or 0))
 
     async def send(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Send an answer whose handler has not begun it. The connection of a client that reads too slowly ends."""
+        """Send a response, unless its handler has already started it. Disconnect a client that reads too slowly."""
         if response.prepared:
             return
         size = response.content_length or 0
@@ -76,9 +76,10 @@ class Answers:
 def sent_at_once(
     request: web.Request, response: web.StreamResponse, stamp: Callable[[web.Request, web.StreamResponse], None]
 ) -> bool:
-    """Send the usual answer, if this is one: a short body of a stated type, on an idle connection that stays open.
+    """Write a simple response directly to the socket if possible, and return whether it was sent.
 
-    The bytes are those that aiohttp would send, through ten coroutines. `stamp` stands for `on_response_prepare`.
+    This fast path needs a short body with a Content-Type, and an idle keep-alive connection. It writes the same bytes
+    as aiohttp, which would need ten coroutines. `stamp` replaces the signal `on_response_prepare`.
     """
     body = response._body
     headers = response._headers
@@ -109,7 +110,7 @@ def sent_at_once(
 
 
 def _idle_transport(request: web.Request) -> asyncio.Transport | None:
-    """The request's connection, if that has sent all that it was given."""
+    """Return the request's transport if it is open and its write buffer is empty, or else None."""
     protocol = request.protocol
     transport = protocol.transport
     if transport is None or transport.is_closing() or protocol.writing_paused or transport.get_write_buffer_size():
@@ -118,9 +119,9 @@ def _idle_transport(request: web.Request) -> asyncio.Transport | None:
 
 
 async def _write_in_pieces(response: web.StreamResponse) -> None:
-    """Write a long body, at most up to its last piece. After each one, other requests can run."""
+    """Write a long body in pieces, and let other requests run between them. `write_eof` sends any remainder."""
     if isinstance(response, LongResponse):
-        pieces, response.pieces = response.pieces, []  # the server keeps the answer until the next request comes
+        pieces, response.pieces = response.pieces, []  # aiohttp keeps the response until the next request
         for piece in pieces:
             await response.write(piece)
             await asyncio.sleep(0)

@@ -1,9 +1,10 @@
-"""The open connections of a process: how many there are, whose they are, and which end first if there are too many.
+"""Accepts and tracks the incoming connections of a process, and decides which to close if there are too many.
 
-Every listener of a process accepts its connections here. A connection is a *stranger* until its caller is known by a
-certificate or a token. Over a bound the longest unused connection ends: strangers first, then idle connections of known
-callers, never one that is in use by a known caller. So silent connections can't keep known callers out, also if all of
-them come through one proxy. A stranger whose token is being checked waits for us, and does not count for its address.
+A connection is a *stranger* until a certificate or token identifies its caller. When a limit is exceeded, the
+connection that was unused longest is closed: strangers first, then idle connections of known callers, but never a
+connection that a known caller is using. So silent connections can't lock out known callers, even if all come through
+one proxy. A stranger whose token is being checked is waiting for the server, and does not count against the limit of
+its address.
 """
 
 from __future__ import annotations
@@ -34,30 +35,31 @@ from raftreg.service.listener_limits import ListenerLimits
 logger = logging.getLogger(__name__)
 
 _BACKLOG = 4096
-# Accepted in one loop iteration, so that a flood of connections leaves time for requests. Each brings up to a
-# millisecond of work: its first request, or its handshake. A create waits for that in each of its iterations.
+# Connections accepted per loop iteration, so that a flood leaves time for requests. Each brings up to a millisecond of
+# work (its handshake or first request), which delays an image create in each of its iterations.
 _ACCEPTS_MAX = 1
-# Begun in one loop iteration for one address: a handshake takes up to a millisecond.
+# TLS handshakes started per loop iteration and address. Each takes up to a millisecond.
 _HANDSHAKES_AT_ONCE = 1
-# Time between two for an address whose last one failed: the others of its processor's time are for known callers.
+# Interval between handshakes of an address whose last handshake failed. It saves CPU time for known callers.
 _HANDSHAKE_AGAIN_S = 0.02
-# For so long after the failure. A flood comes in waves, and the next one must find its address still known.
+# How long that throttling lasts after a failure. A flood comes in waves, and it must last until the next wave.
 _FAILING_S = 2.0
-# Silent connections end within this last part of their time. Those that came together would end and return together.
+# Random fraction by which the timeout of a silent connection is shortened. Otherwise connections that came together
+# would be closed, and reconnect, together.
 _SILENT_SPREAD = 0.3
-# Begun in one loop iteration for one caller: what each begins can take half a millisecond.
+# Requests started per loop iteration and caller. Starting each can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
-# For a caller that has been alone for long. They hold up Raft, and the first request of another caller.
+# Additional requests per iteration for a caller that has long been alone. They delay Raft and the next other caller.
 _MORE_IF_ALONE = 32
-# A known caller with more requests under way is a busy one, whose work pauses for the others (`precedence`).
+# A known caller with more requests in progress counts as busy, and pauses for other callers (`precedence`).
 _QUIET_REQUESTS_MAX = 8
-# One request without a known caller is answered in this time. It takes up to half a millisecond.
+# Interval between the unauthenticated requests of one address. Each takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
 _MOMENT_S = 0.01
 _SWEEP_S = 1.0
 # A flood is reported once in this time, with the number of connections that were closed.
 _REPORT_S = 10.0
-# After the system refused another descriptor.
+# Pause in accepting connections after the system has refused another file descriptor.
 _PAUSE_S = 0.1
 # Providers give a whole /64 to one customer.
 _IPV6_CUSTOMER_BITS = 64
@@ -68,13 +70,13 @@ Factory = Callable[[], asyncio.BaseProtocol]
 
 
 def open_files_limit() -> int:
-    """How many files this process may open, as far as it matters here."""
+    """Return the process's soft limit of open files, capped at `_FILES_WANTED`."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return _FILES_WANTED if soft == resource.RLIM_INFINITY else min(soft, _FILES_WANTED)
 
 
 def raise_open_files_limit() -> None:
-    """Raise the limit of open files as far as useful and permitted. Shells and systemd start processes with 1024."""
+    """Raise the soft limit of open files to `_FILES_WANTED`, if permitted. Shells and systemd set it to only 1024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, _FILES_WANTED)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -83,7 +85,7 @@ def raise_open_files_limit() -> None:
 
 
 class _Socket(socket.socket):
-    """An accepted socket, which reports when the event loop gives up its descriptor."""
+    """An accepted socket that calls `on_closed` when the event loop closes or detaches its descriptor."""
 
     def __init__(self, accepted: socket.socket, on_closed: Callable[[], None]) -> None:
         super().__init__(accepted.family, accepted.type, accepted.proto, accepted.detach())
@@ -94,7 +96,7 @@ class _Socket(socket.socket):
         self._report()
 
     def detach(self) -> int:
-        """uvloop closes the descriptor by itself and detaches it here."""
+        """Detach the descriptor, and report the socket as closed: uvloop closes the descriptor itself."""
         descriptor = super().detach()
         self._report()
         return descriptor
@@ -108,7 +110,11 @@ class _Socket(socket.socket):
 
 @dataclass(eq=False, slots=True)
 class _Connection:
-    """`owner` is the caller, or the address of a stranger. `requests` are under way."""
+    """The bookkeeping for one accepted connection.
+
+    `owner` is the caller's name, or the remote address until the caller is identified. `requests` counts the requests
+    in progress.
+    """
 
     owner: str
     socket: _Socket
@@ -119,12 +125,12 @@ class _Connection:
     is_over: bool = False
     protocol: asyncio.BaseProtocol | None = None
     transport: asyncio.Transport | None = None  # None until its handshake is complete
-    opening: asyncio.Task[None] | None = None  # until its handshake begins
-    turn: asyncio.Future[None] | None = None  # that its request waits for
-    groups: tuple[_Group, ...] = ()  # in which it counts
+    opening: asyncio.Task[None] | None = None  # the task that opens it, until the handshake begins
+    turn: asyncio.Future[None] | None = None  # set while a request waits for its turn to start
+    groups: tuple[_Group, ...] = ()  # the groups against whose limits it counts
 
     def __enter__(self) -> None:
-        """A request is under way during the block."""
+        """Count a request as in progress on this connection for the duration of the block."""
         self.requests += 1
         if not self.is_known:
             self.update()
@@ -142,7 +148,7 @@ class _Connection:
             group.unused[self] = None
 
     def update(self) -> None:
-        """Move to the end of the unused connections, or out of them while a known caller uses this one."""
+        """Move the connection to the end of its groups' eviction order, or remove it while a known caller uses it."""
         for group in self.groups:
             group.unused.pop(self, None)
         if not (self.is_known and self.requests):
@@ -153,28 +159,29 @@ class _Connection:
 
 @dataclass(slots=True)
 class _Group:
-    """Connections that count together. `unused` are those that may be ended, the longest unused first."""
+    """Connections that share a limit. `unused` holds those that may be closed, least recently used first."""
 
     open: int = 0
     unused: dict[_Connection, None] = field(default_factory=dict)
 
 
 class Connections:
-    """All connections of one process. `closed` counts those that were ended here, by the limit or the reason.
+    """Tracks all incoming connections of a process, enforces their limits, and schedules their requests fairly.
 
-    One caller may begin `requests_at_once` requests in an iteration of the event loop. With more, its writes share
-    larger commits, and other callers wait longer for each iteration.
+    `closed` counts the connections that this class has closed, by limit or reason. One caller may start
+    `requests_at_once` requests per loop iteration. With a higher value, its writes share larger commits, but other
+    callers wait longer for each iteration.
     """
 
     def __init__(self, limits: ListenerLimits, requests_at_once: int = _REQUESTS_AT_ONCE) -> None:
         self._limits = limits
         files = open_files_limit()
-        # The other half is for image data, the store and connections to others.
+        # The other half of the descriptors is for image data, the database and outgoing connections.
         self.open_max = min(limits.connections_max, files // 2)
         # With few files, no single address or caller gets more than half of the connections.
         self._address_max = min(limits.connections_address_max, self.open_max // 2)
         self._caller_max = min(limits.connections_caller_max, self.open_max // 2)
-        # Only the registry of thousands of zones needs all of its higher default.
+        # The registry has a higher default, but needs it only with thousands of zones: don't warn about that.
         is_default = limits.connections_max == type(limits).connections_max
         if self.open_max < (ListenerLimits if is_default else limits).connections_max:
             logger.warning(
@@ -205,25 +212,29 @@ class Connections:
 
     @property
     def open(self) -> int:
-        """Connections that are open now."""
+        """The number of open connections."""
         return self._strangers.open + self._checked.open + self._known.open
 
     def moment(self) -> tuple[int, float]:
-        """A value that stays equal only until more input arrives, and for `_MOMENT_S` at most. So what is checked in a
-        moment is checked after the arrival of every request that is served in it."""
+        """Return a cache key that changes whenever HTTP input arrives, and at least every `_MOMENT_S`.
+
+        A check that is cached under this key was made after the arrival of every request that sees the same key.
+        """
         return self._parsing.arrivals, time.monotonic() // _MOMENT_S
 
     @property
     def hold_requests(self) -> bool:
-        """Whether requests have arrived that begin only in later iterations of the event loop."""
+        """Whether any requests have arrived that are queued for a later loop iteration."""
         return self._parsing.inputs.is_holding or self._requests.is_holding
 
     # -- listening --------------------------------------------------------------------------------------------------
 
     async def listen(self, factory: Factory, host: str, port: int, tls: ssl.SSLContext | None) -> Listener:
-        """Accept connections at an address. With `tls`, which must require certificates, callers are known by them.
+        """Start accepting connections at an address, and return the listener.
 
-        Raises OSError with the address in place of a file's name."""
+        `tls`, if given, must require client certificates, which identify the callers. Raises OSError, with the address
+        as its `filename`.
+        """
         loop = asyncio.get_running_loop()
         listener = Listener(self, factory, tls)
         try:
@@ -243,7 +254,10 @@ class Connections:
     def accepted(
         self, plain: socket.socket, address: str, factory: Factory, tls: ssl.SSLContext | None
     ) -> asyncio.Task[None]:
-        """Serve an accepted socket, which may itself be the one that is ended for a bound; returns its handshake."""
+        """Register an accepted socket, and return the task that opens its connection, including any TLS handshake.
+
+        If a limit is exceeded, a connection is closed, possibly this new one.
+        """
         own = _Socket(plain, lambda: self._ended(connection))
         own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -251,7 +265,7 @@ class Connections:
         self._join(connection)
         self._bound(connection, self._address_max, "connections_address_max")
         opening = connection.opening = asyncio.get_running_loop().create_task(self._open(connection, factory, tls))
-        # It may be cut before the task has begun, which then closes nothing.
+        # The task may be cancelled before it starts, and would then not close the socket.
         opening.add_done_callback(lambda done: own.close() if done.cancelled() else None)
         return opening
 
@@ -268,7 +282,8 @@ class Connections:
         limit_s = self._limits.connection_handshake_max_s if tls else None
         try:
             if tls is not None:
-                # A turn is for a handshake that can be answered at once. Many would otherwise come due together.
+                # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at
+                # once.
                 async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
                     await _readable(connection.socket)
                     turns = self._repeated if connection.owner in self._failing else self._handshakes
@@ -277,7 +292,7 @@ class Connections:
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 made, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
             )
-        except OSError as error:  # also those of TLS, and the time limit
+        except OSError as error:  # includes TLS errors and the timeout
             logger.debug("a connection from %s ended in its handshake: %r", connection.owner, error)
             connection.socket.close()
             self._failing[connection.owner] = time.monotonic()
@@ -285,7 +300,7 @@ class Connections:
         self._failing.pop(connection.owner, None)
         if tls is None or connection.transport.is_closing():
             return
-        # A thief must not use up the connections of the certificate's successor.
+        # A revoked certificate must not use up the connection limit of its replacement, which has the same name.
         if getattr(connection.transport.get_extra_info("ssl_object"), "is_revoked", False):
             return
         if (subject := subject_of(connection.transport.get_extra_info("peercert"))) is not None:
@@ -294,12 +309,18 @@ class Connections:
     # -- use --------------------------------------------------------------------------------------------------------
 
     def serving(self, protocol: asyncio.BaseProtocol) -> contextlib.AbstractContextManager[None]:
-        """A request on the connection is under way during the block. A Unix socket needs no bounds, and has none."""
+        """Return a context manager that marks the connection as in use by a request.
+
+        It does nothing for an untracked connection, such as a Unix socket, which needs no limits.
+        """
         return self._by_protocol.get(protocol) or contextlib.nullcontext()
 
     async def turn(self, protocol: asyncio.BaseProtocol | None) -> None:
-        """Wait until a request on the connection may begin, beside others of the same caller or address. Raises
-        ConnectionResetError when the connection has ended: nobody waits for the answer."""
+        """Wait until fair scheduling lets a request on this connection start.
+
+        Requests queue per caller, or per address if the caller is unknown. Raises ConnectionResetError if the
+        connection closes during the wait.
+        """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
             turns = self._requests if connection.is_known else self._of_strangers
@@ -309,7 +330,8 @@ class Connections:
                 if connection.turn is not None:
                     await connection.turn
             finally:
-                connection.turn = None  # its error refers to the whole request, which would stay as a cycle
+                # The future's exception refers to the whole request, and would keep it in a reference cycle.
+                connection.turn = None
 
     def _is_busy(self, caller: str) -> bool:
         own = self._owners.get(caller)
@@ -319,18 +341,21 @@ class Connections:
         return self._is_busy(caller) and self._precedence.holds(caller)
 
     def _arrived(self, connection: _Connection) -> None:
-        """Input has come, which may be a new request."""
+        """Give a known caller with little load priority when input arrives on its idle connection."""
         if connection.is_known and not connection.requests and not self._is_busy(connection.owner):
             self._precedence.arrived(connection.owner)
 
     def keep(self, protocol: asyncio.BaseProtocol) -> None:
-        """The connection is in use until it ends."""
+        """Mark a connection as permanently in use, so that a known caller's connection is not closed as idle."""
         self._by_protocol[protocol].requests += 1
         self._by_protocol[protocol].update()
 
     @contextlib.contextmanager
     def identifying(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
-        """The token of a request is checked during the block. Half of all connections may be strangers that wait so."""
+        """Exempt an unauthenticated connection from its address's limit while the block checks its token.
+
+        If more than half of the permitted connections are in this state, the oldest of them is closed.
+        """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is None or connection.is_known:
             yield
@@ -350,7 +375,7 @@ class Connections:
             self._join(connection)
 
     def identified(self, protocol: asyncio.BaseProtocol | None, caller: str) -> None:
-        """The request under way on the connection is from this caller."""
+        """Assign a connection to the caller that its current request has authenticated as."""
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None and connection.owner != caller:
             self._identify(connection, caller)
@@ -358,12 +383,14 @@ class Connections:
                 self._precedence.arrived(caller)
 
     def owner(self, protocol: asyncio.BaseProtocol | None) -> str:
-        """The caller, or the address of a stranger."""
+        """Return the name of a connection's caller, its address if the caller is unknown, or "local" if it is
+        untracked.
+        """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         return "local" if connection is None else connection.owner
 
     def cut(self, protocol: asyncio.BaseProtocol | None, reason: str) -> None:
-        """End a connection at once, also during its handshake."""
+        """Abort a connection, even during its handshake, and count that under `reason`."""
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
             self._cut(connection, reason)
@@ -403,7 +430,7 @@ class Connections:
             del self._owners[connection.owner]
 
     def _bound(self, connection: _Connection, owner_max: int, reason: str) -> None:
-        """End one connection if the owner of this one, or all together, have too many."""
+        """Close the least recently used connection if this connection's owner, or the process, has too many."""
         owner = self._owners[connection.owner]
         if owner.open > owner_max and owner.unused:
             self._cut(next(iter(owner.unused)), reason)
@@ -427,13 +454,13 @@ class Connections:
         elif connection.opening is not None:
             connection.opening.cancel()
         else:
-            # The event loop has the socket, and ends a handshake whose other end is gone.
+            # The event loop owns the socket by now. It ends the handshake when the socket is shut down.
             with contextlib.suppress(OSError):
                 connection.socket.shutdown(socket.SHUT_RDWR)
         self._report(connection.owner)
 
     def _ended(self, connection: _Connection) -> None:
-        """Its descriptor is free again."""
+        """Forget a connection whose socket was closed, and fail its queued request, if any."""
         if connection.protocol is not None:
             self._by_protocol.pop(connection.protocol, None)
         if connection.turn is not None and not connection.turn.done():
@@ -443,7 +470,10 @@ class Connections:
             connection.is_over = True
 
     def _sweep(self) -> None:
-        """End connections on which no request has come for too long. A header that never ends is no request."""
+        """Close idle connections, forget old handshake failures, and schedule the next run.
+
+        A connection that never completes its request headers also counts as idle.
+        """
         oldest = time.monotonic() - self._limits.connection_idle_max_s
         for group in (self._strangers, self._known):
             while group.unused and (first := next(iter(group.unused))).used_at < oldest:
@@ -454,12 +484,14 @@ class Connections:
         self._sweeping = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
 
     def refused(self, error: OSError) -> None:
-        """The system has no descriptor or memory for another connection."""
+        """Log that `accept` failed for lack of descriptors or memory, and close the least recently used connection."""
         logger.error("a connection can't be accepted: %s; the longest unused one is closed", error.strerror)
         self._cut_longest_unused("open_files")
 
     def _report(self, owner: str) -> None:
-        """Log what was closed, except for idle connections and at a stop: those are normal."""
+        """Log the number of connections closed, at most once per `_REPORT_S`. Idle timeouts and shutdown are left
+        out.
+        """
         now = time.monotonic()
         new = self.closed - self._reported
         del new[_IDLE], new["shutdown"]
@@ -475,7 +507,7 @@ class Connections:
         )
 
     def close(self) -> None:
-        """End all connections that are not in use. All listeners must have ended."""
+        """Close all connections that are not in use. All listeners must already be closed."""
         if self._sweeping is not None:
             self._sweeping.cancel()
             self._sweeping = None
@@ -484,18 +516,18 @@ class Connections:
 
 
 class Listener:
-    """The listening sockets of one address. A name may have several."""
+    """Accepts connections at one host and port. It has several sockets if the host name has several addresses."""
 
     def __init__(self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None) -> None:
         self._connections = connections
         self._factory = factory
         self._tls = tls
         self._handshakes: set[asyncio.Task[None]] = set()
-        self._left_waiting_at: float | None = None  # the last iteration accepted as many as it may
+        self._left_waiting_at: float | None = None  # when the last iteration reached its limit of accepts
         self.sockets: list[socket.socket] = []
 
     def bind(self, family: int, address: object) -> None:
-        """Accept connections at this address, too."""
+        """Add a listening socket at `address`, and start accepting connections on it."""
         own = socket.socket(family, socket.SOCK_STREAM)
         self.sockets.append(own)
         own.setblocking(False)
@@ -530,7 +562,7 @@ class Listener:
         self._left_waiting_at = time.monotonic()
 
     def close(self) -> None:
-        """Accept no more connections. Those that are open go on."""
+        """Stop accepting connections. Established connections stay open."""
         sockets = self.sockets
         self.sockets = []
         for own in sockets:
@@ -539,7 +571,7 @@ class Listener:
 
 
 class Site(web.BaseSite):
-    """An HTTP listener of a `web.AppRunner`."""
+    """An aiohttp site that accepts its connections through `Connections`, so that the limits apply."""
 
     __slots__ = ("_address", "_connections")
 
@@ -553,11 +585,11 @@ class Site(web.BaseSite):
 
     @property
     def name(self) -> str:
-        """The configured address."""
+        """The configured listen address, as HOST:PORT."""
         return f"{self._address[0]}:{self._address[1]}"
 
     async def start(self) -> None:
-        """Listen."""
+        """Start accepting HTTP connections at the configured address."""
         await super().start()
         server = self._runner.server
         if server is None:
@@ -568,7 +600,7 @@ class Site(web.BaseSite):
 
 
 async def _readable(accepted: socket.socket) -> None:
-    """Wait until the other end has sent something, or has gone."""
+    """Wait until the socket is readable: the client has sent data or has disconnected."""
     loop = asyncio.get_running_loop()
     arrived = asyncio.Event()
     loop.add_reader(accepted, arrived.set)
@@ -579,7 +611,7 @@ async def _readable(accepted: socket.socket) -> None:
 
 
 def _customer(address: str) -> str:
-    """What counts as one address: for IPv6 the network of one customer."""
+    """Return the key for per-address limits: an IPv4 address itself, or the /64 network of an IPv6 address."""
     if ":" not in address:
         return address
     return str(ipaddress.ip_network((address.partition("%")[0], _IPV6_CUSTOMER_BITS), strict=False))

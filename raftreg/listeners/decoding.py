@@ -1,4 +1,4 @@
-"""Large bodies of one caller are decoded one after the other, with pauses.
+"""Throttles the decoding of large request bodies: a caller's bodies are decoded one at a time, with pauses.
 
 Decoding holds up all other requests of the process: a megabyte of empty JSON lists takes 30 ms, and the work on what
 was decoded can take as long again.
@@ -20,14 +20,17 @@ Decoded = TypeVar("Decoded")
 
 # Smaller bodies take less time than the rest of a request.
 _SMALL_BYTES = 16 * 1024
-# How much longer than a body took others have the event loop before the next one of the same caller.
+# The pause before a caller's next large body, as a multiple of the time that its last body took to decode.
 _PAUSE = 4
-# Of all callers, in one iteration of the event loop. After an outage, every zone sends its batches at the same moment.
+# Large bodies decoded per loop iteration, over all callers. After an outage, all zones send their batches at once.
 BODIES_AT_ONCE = 4
 
 
 def arrived(request: web.Request) -> bytes | None:
-    """The body, if it is small and all of it is there, as most are. `request.read` returns it again."""
+    """Return the request's body without waiting if it is small and complete, or was read before; otherwise None.
+
+    `request.read` still returns the body afterwards.
+    """
     content = request.content
     is_here = content.is_eof() and content.total_bytes <= min(_SMALL_BYTES, request.client_max_size)
     if request._read_bytes is None and is_here:
@@ -36,14 +39,14 @@ def arrived(request: web.Request) -> bytes | None:
 
 
 class Decoding:
-    """The large bodies of all callers."""
+    """Schedules the decoding of large request bodies, so that no caller monopolizes the event loop."""
 
     def __init__(self) -> None:
         self._places: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._turns = Turns(BODIES_AT_ONCE)
 
     async def decoded(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
-        """Decode a body when it is the caller's turn. Raises what `decode` raises."""
+        """Return `decode(body)`. A large body first waits for its turn. Errors of `decode` propagate."""
         if len(body) <= _SMALL_BYTES:
             return decode(body)
         place = self._places.setdefault(caller, asyncio.Lock())

@@ -1,4 +1,4 @@
-"""The event loop of the servers: uvloop, whose TLS connections deliver all of their data before they end.
+"""The servers' event loop: uvloop, with fixes so that TLS connections deliver all their data before they close.
 
 Two libraries lose the end of a stream if the sender closes while the reader has paused:
 
@@ -18,12 +18,16 @@ from typing import Any
 import uvloop
 from aiohttp.client_proto import ResponseHandler
 
-# A transport doesn't report that its reader resumes, so one that has ended is asked at this interval.
+# A transport doesn't signal that its reader resumes, so a closed transport is polled at this interval.
 _RESUMED_CHECK_S = 0.02
 
 
 class Loop(uvloop.Loop):
-    """Covers clients, and the listeners of `raftreg.listeners.connections`, which accept sockets themselves."""
+    """A uvloop event loop whose TLS connections don't lose buffered data when the other end closes.
+
+    The fix covers outgoing connections, and the listeners of `raftreg.listeners.connections`, which accept their
+    sockets themselves.
+    """
 
     async def create_connection(self, *arguments: Any, **options: Any) -> Any:
         transport, protocol = await super().create_connection(*arguments, **options)
@@ -46,8 +50,10 @@ class Loop(uvloop.Loop):
 
 
 def _is_lost_connection(context: dict[str, Any]) -> bool:
-    """TLS, or aiohttp's task for the body of a request, had something to send when the socket was closed. The user of
-    the connection gets an error of its own."""
+    """Return whether an event loop error only means that TLS or aiohttp's client wrote to a closed socket.
+
+    Such errors need no log line, because the user of the connection gets its own error.
+    """
     error = context.get("exception")
     task = context.get("future")
     if isinstance(task, asyncio.Task) and isinstance(error, ConnectionResetError):
@@ -56,7 +62,7 @@ def _is_lost_connection(context: dict[str, Any]) -> bool:
 
 
 def keep_end(transport: Any) -> None:
-    """Make a new TLS connection deliver all of its data. Other connections do that already."""
+    """Make a new TLS connection deliver all received data before it reports its end. Plain connections already do."""
     if transport is None or transport.is_closing() or transport.get_extra_info("ssl_object") is None:
         return
     transport.set_read_buffer_limits(high=1, low=0)
@@ -65,7 +71,10 @@ def keep_end(transport: Any) -> None:
 
 
 class Ending(asyncio.Protocol):
-    """Stands between a connection and aiohttp's client. `is_broken`: the connection has ended with an error."""
+    """A wrapper of aiohttp's client protocol that delays the end of a TLS connection while its reader is paused.
+
+    `is_broken` is whether the connection has ended with an error.
+    """
 
     def __init__(self, transport: asyncio.Transport, client: ResponseHandler) -> None:
         self._transport = transport
@@ -75,7 +84,7 @@ class Ending(asyncio.Protocol):
 
     @classmethod
     def of(cls, transport: asyncio.Transport) -> Ending:
-        """That of an open connection of aiohttp's client, which gets one if it has none."""
+        """Return the wrapper of an open aiohttp client connection, and install it first if necessary."""
         protocol = transport.get_protocol()
         if isinstance(protocol, ResponseHandler):
             protocol = cls(transport, protocol)

@@ -1,4 +1,4 @@
-"""How a server process searches for unreachable cycles of objects. Nothing else runs meanwhile."""
+"""Tunes Python's cyclic garbage collector for a server process, which is blocked during each collection."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import ctypes
 import gc
 import time
 
-# Growth in objects that starts a search. With Python's 700 or 2,000, every wave of connections and every large page
-# starts one, which takes up to 20 ms and finds nothing.
+# Growth in objects that triggers a collection. With Python's 700 or 2,000, every wave of connections and every large
+# page triggers a collection, which takes up to 20 ms and finds nothing.
 _GROWTH_OBJECTS = 50_000
-# Searches through the youngest objects before one through older ones. All are searched after a growth of two million.
+# Collections of generation 0 per collection of generation 1. A full collection follows a growth of two million.
 _SEARCHES_BEFORE_OLDER = 3
-# Python counts objects, not their size. But the few of an upload that was cut off, or of a format inspector, are cycles
-# that keep megabytes. So all objects are searched after this much data.
+# Bytes of received data that trigger a full collection. Python counts objects, not their size, but the few objects of
+# an aborted upload or a format inspector form cycles that hold megabytes.
 TAKEN_MAX_BYTES = 256 << 20
-# A closed TLS connection is such a cycle too, with 256 KiB of buffers. A quiet process would keep them for hours, so
-# all objects are also searched periodically. The period grows with their number, to bound the share of CPU time.
+# A closed TLS connection is such a cycle too, with 256 KiB of buffers. An idle process would keep them for hours, so
+# full collections also run periodically. The period grows with their duration, to bound the share of CPU time.
 _PERIOD_MIN_S = 30.0
 _CPU_SHARE_MAX = 0.001
 
@@ -24,7 +24,10 @@ _taken_bytes = 0
 
 
 def spare_long_lived() -> None:
-    """Call it when everything is loaded: these objects stay, and a search through them would take 0.1 s."""
+    """Exclude all existing objects from Python's garbage collection, and make collections rarer.
+
+    Call it once everything is loaded: these objects stay alive, and scanning them would take 0.1 s.
+    """
     gc.freeze()
     gc.set_threshold(_GROWTH_OBJECTS, _SEARCHES_BEFORE_OLDER)
 
@@ -53,8 +56,11 @@ def _release_free_memory() -> None:
 
 
 def note_taken(size_bytes: int) -> None:
-    """The process has taken so much data into its memory, which a cycle may keep."""
-    global _taken_bytes  # the garbage belongs to the whole process too
+    """Count bytes read into memory, and run Python's garbage collector after each `TAKEN_MAX_BYTES`.
+
+    Reference cycles could otherwise keep the buffers alive.
+    """
+    global _taken_bytes  # the garbage collector is process-wide too
     _taken_bytes += size_bytes
     if _taken_bytes >= TAKEN_MAX_BYTES:
         _taken_bytes = 0

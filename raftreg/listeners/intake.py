@@ -1,8 +1,7 @@
-"""Parsing of what HTTP clients send, in turns.
+"""Limits the time that parsing one caller's HTTP input takes in each loop iteration.
 
-The parser works in the event loop, and on some bytes a thousand times longer than on others: a body can come in chunks
-of one byte. So the input of a caller is parsed for a short time in each iteration of the loop, and the rest in the next
-ones.
+The parser runs in the event loop, and some input takes a thousand times longer than normal: a body can come in chunks
+of one byte. So a caller's input is parsed for a short time in each iteration, and the rest in later iterations.
 """
 
 from __future__ import annotations
@@ -17,21 +16,24 @@ from aiohttp import web
 from raftreg.listeners import garbage, malformed
 from raftreg.listeners.turns import Turns
 
-# Parsed at once: first little, then more while that is quick. Of the smallest chunks a kilobyte takes a millisecond.
+# Bytes parsed in one call: few at first, then more while time remains. At worst a kilobyte takes a millisecond.
 _PIECE_MIN_BYTES = 1024
 _PIECE_MAX_BYTES = 16 * 1024
 _SAMPLE_STEPS = (101, 103, 107, 109, 113, 127, 131, 137, 139, 149, 151, 157, 163, 167, 173, 179)
-# What a paused parser may have taken, and not counted yet.
+# Bytes that a paused parser may have buffered without counting them in the body's `total_bytes`.
 _PARSER_HOLDS_MAX_BYTES = 1 << 20
-# Most requests without a body are shorter. They are parsed in their turn, whatever else the caller sends.
+# Most requests without a body are shorter. Such input is parsed even if the caller's time budget is used up.
 _REQUEST_BYTES = 1024
-# What a caller may parse in one iteration before its connections take turns, and a connection in its turn.
+# A caller's time budget for parsing in one iteration. Beyond it, its connections take turns of this length.
 _TURN_S = 0.001
 
 
 class Parsing:
-    """The time that each caller used for parsing in this iteration of the event loop, which takes the input of
-    `inputs_at_once` of its connections, or up to `alone_max` while it is the only caller."""
+    """Tracks the time that each caller has spent on HTTP parsing in this loop iteration, and queues further input.
+
+    An iteration takes input from `inputs_at_once` connections of a caller, or up to `alone_max` if it is the only
+    caller.
+    """
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
         self.turns = Turns(1)
@@ -49,7 +51,10 @@ class Parsing:
 
 
 class Intake(asyncio.Protocol):
-    """Stands between a connection and its HTTP protocol. `caller` tells whose connection it is."""
+    """A wrapper of aiohttp's server protocol that feeds it a connection's input within the caller's time budget.
+
+    `caller` returns the current owner of the connection.
+    """
 
     def __init__(
         self,
@@ -83,8 +88,8 @@ class Intake(asyncio.Protocol):
         else:
             self._turn = turn
             turn.add_done_callback(self._on_turn)
-            # Hundreds of heads can come at once, and a pause costs two system calls. But a body must be parsed before
-            # the end of its connection is read.
+            # Don't pause for short request headers: hundreds can come at once, and a pause costs two system calls. But
+            # a body must be parsed before the end of its connection is read.
             if len(data) > _REQUEST_BYTES or self._protocol._current_request is not None:
                 self._pause()
 
@@ -113,8 +118,8 @@ class Intake(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _parse(self) -> None:
-        """Parse what waits, for one turn."""
-        # Not the thread's own clock: reading it invites the kernel to preempt the loop, with the interpreter's lock.
+        """Parse the buffered input for about `_TURN_S` at most, and charge the time to the caller."""
+        # Not `thread_time`: reading it invites the kernel to preempt the loop while it holds the GIL.
         clock = time.perf_counter
         data = self._waiting
         at = 0
@@ -133,9 +138,11 @@ class Intake(asyncio.Protocol):
         self._parsing.add(self._caller(), used_s)
 
     def _is_quick(self, data: bytes) -> bool:
-        """Whether these are bytes of a body that take no longer than the worst piece. Within an announced length they
-        need no parsing. Otherwise each chunk has two carriage returns: a sample counts them, at places that the sender
-        can't know."""
+        """Return whether `data` is part of a request body that is cheap enough to parse in one call.
+
+        Data within a Content-Length need no parsing. In a chunked body each chunk has two carriage returns, so the
+        number of chunks is estimated from a sample, at random offsets that the sender can't predict.
+        """
         if (request := self._protocol._current_request) is None or request.content.is_eof():
             return False
         if request.content_length:
@@ -144,7 +151,7 @@ class Intake(asyncio.Protocol):
         return data[random.randrange(step) :: step].count(b"\r") * step < _PIECE_MAX_BYTES // 3
 
     async def _parse_rest(self) -> None:
-        """Parse in turns, then read on."""
+        """Parse the remaining input over several loop iterations, then resume reading from the socket."""
         while self._waiting:
             await self._parsing.turns.begin(self._caller())
             self._parse()
@@ -152,7 +159,7 @@ class Intake(asyncio.Protocol):
         self._resume()
 
     def _resume(self) -> None:
-        """Read on, unless the protocol has more than it can use."""
+        """Resume reading from the socket, unless aiohttp has paused it for backpressure."""
         if self._transport is None or self._transport.is_closing():
             return
         if not (self._protocol._reading_paused or self._protocol._buffer_paused):

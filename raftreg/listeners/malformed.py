@@ -1,7 +1,7 @@
-"""What remains of requests that can't be parsed, and of clients that have gone.
+"""Limits the cost of malformed requests and disconnected clients in aiohttp's server.
 
-aiohttp logs a traceback for each, so that any client could fill the disk with them, and keeps the frames of the parser.
-It also refuses them before any middleware, so without the turns that other refusals take.
+aiohttp logs a traceback for each, so that any client could fill the disk, and keeps the parser's stack frames alive. It
+also rejects malformed requests before any middleware, which bypasses the throttling of other requests.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from aiohttp.web_protocol import _ErrInfo
 
 _REPORT_S = 60.0
 _SHOWN_CHARS_MAX = 120
-# The parser's own words. It goes on with what it has read, which may be a token.
+# Matches the start of the parser's message. The rest quotes the input, which may contain a token.
 _WORDS = re.compile(r"[\w ,/-]*")
 
 _Answering = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 class RefusingInTurns(web.RequestHandler):
-    """The protocol that `server` would make, but it awaits `turn` before it refuses what it can't parse."""
+    """An aiohttp server protocol that throttles malformed requests: it awaits `turn` before it rejects each."""
 
     __slots__ = ("_turn",)
 
@@ -44,7 +44,10 @@ class RefusingInTurns(web.RequestHandler):
 
 
 class MalformedRequests(logging.Filter):
-    """Replaces the tracebacks by one line a minute."""
+    """A log filter that reduces aiohttp's tracebacks for malformed requests to one line a minute.
+
+    It drops the tracebacks for closed connections.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +56,7 @@ class MalformedRequests(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         error = record.exc_info[1] if record.exc_info else None
-        if isinstance(error, ConnectionError):  # normal; what we end ourselves is logged there
+        if isinstance(error, ConnectionError):  # normal; code that closes a connection logs that itself
             return False
         if isinstance(error, RuntimeError) and error.args == ("Connection closed.",):  # before a refused body was read
             return False
@@ -81,19 +84,24 @@ _FILTER = MalformedRequests()
 
 
 def log_briefly() -> None:
-    """Apply this to the log of all HTTP listeners of the process. It may be called more than once."""
+    """Install the filter `MalformedRequests` on aiohttp's server log. Safe to call more than once."""
     logging.getLogger("aiohttp.server").addFilter(_FILTER)
 
 
 def forget_frames(protocol: web.RequestHandler) -> None:
-    """Let the errors of requests that still wait go without the frames that refer to them. Only a search for garbage,
-    which holds up everybody, would find such cycles."""
+    """Drop the tracebacks of a connection's queued parse errors.
+
+    They form reference cycles that only the garbage collector would free, which blocks all requests.
+    """
     for message, _ in protocol._messages:
         if isinstance(message, _ErrInfo):
             message.exc.__traceback__ = None
 
 
 def drop_unbegun(protocol: web.RequestHandler) -> None:
-    """The client has gone. If a request has just come, aiohttp would begin it and log a TypeError."""
+    """Cancel a request that has arrived but not started when its client disconnects.
+
+    aiohttp would otherwise start it and log a TypeError.
+    """
     if protocol._waiter is not None and protocol._waiter.done() and protocol._task_handler is not None:
         protocol._task_handler.cancel()

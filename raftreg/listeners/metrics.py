@@ -1,4 +1,4 @@
-"""The metrics that peers and gateways have in common, with the names of the package that listens."""
+"""The Prometheus metrics that peers and gateways have in common. Their names start with the program's name."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 
 
 def process_registry(package: str) -> CollectorRegistry:
-    """A registry with the release, the clock, DNS lookups and, on Linux, `process_*`."""
+    """Create a Prometheus registry with metrics of the release, the clock, DNS lookups and, on Linux, the process."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -46,13 +46,13 @@ def _dns_metrics(package: str) -> Iterator[Metric]:
 
 
 def reading(name: str, text: str, value: float | None) -> Metric:
-    """A gauge, or a counter if the name ends in `_total`. An unknown value is NaN."""
+    """Return a gauge with one value, or a counter if the name ends in `_total`. None becomes NaN."""
     family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
     return family(name, text, math.nan if value is None else value)
 
 
 def readings(name: str, text: str, label: str, values: Mapping[str, float | None]) -> Metric:
-    """As `reading`, with one series for each value of a label."""
+    """Return a gauge with one series per label value, or a counter if the name ends in `_total`. None becomes NaN."""
     family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], math.nan if value is None else value)
@@ -60,7 +60,7 @@ def readings(name: str, text: str, label: str, values: Mapping[str, float | None
 
 
 class AtScrape(Collector):
-    """The metrics that `read` returns whenever they are scraped."""
+    """A Prometheus collector that calls `read` for its metrics at each scrape."""
 
     def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
         self._read = read
@@ -70,7 +70,10 @@ class AtScrape(Collector):
 
 
 def rendered(registry: CollectorRegistry, former_gauges: Collection[str]) -> bytes:
-    """The text format. Counters that were gauges in an earlier release also have their names of then."""
+    """Return the registry's metrics in the Prometheus text format.
+
+    The counters in `former_gauges` are also exported as gauges without `_total`, as an earlier release named them.
+    """
     found = list(registry.collect())
     counters = [one for one in found if one.name in former_gauges]
     found += [reading(one.name, f"Deprecated: use {one.name}_total.", one.samples[0].value) for one in counters]
@@ -78,9 +81,10 @@ def rendered(registry: CollectorRegistry, former_gauges: Collection[str]) -> byt
 
 
 class RequestMetrics(Collector):
-    """Answers by route and status, and their durations, in plain numbers: this is on the path of every request.
+    """Counts responses by route and status, and records their durations.
 
-    `streams` are the routes that take as long as their caller wants or their data need. They are not timed.
+    It uses plain numbers instead of Prometheus objects, because it runs for every request. `streams` are the routes
+    whose duration depends on the caller or the size of the data; they are not timed.
     """
 
     def __init__(self, prefix: str, streams: Collection[str]) -> None:
@@ -91,7 +95,9 @@ class RequestMetrics(Collector):
         self._sums_s: dict[str, float] = {}
 
     def count(self, route: str, status: int, seconds: float) -> None:
-        """`route` is the method and the pattern, not the path, so that the number of series is bounded."""
+        """Record one response. `route` is the method and the path's pattern, so that the number of series is
+        bounded.
+        """
         self._answers[route, status] += 1
         if route in self._streams:
             return
@@ -114,14 +120,13 @@ class RequestMetrics(Collector):
 
 
 class ConnectionMetrics(Collector):
-    """Open connections, and those that were closed here, by reason."""
+    """A Prometheus collector for the number of open connections, and of connections that this process closed."""
 
     def __init__(self, package: str, connections: Connections) -> None:
         self._package = package
         self._connections = connections
 
     def collect(self) -> Iterator[Metric]:
-        """Return the values of now."""
         yield reading(f"{self._package}_connections_open", "Open connections.", self._connections.open)
         text = "Connections that this process closed, by the limit or the reason."
         yield readings(f"{self._package}_connections_closed_total", text, "reason", self._connections.closed)

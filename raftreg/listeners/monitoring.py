@@ -11,7 +11,7 @@ from aiohttp.typedefs import Handler
 from raftreg.listeners.connections import Connections, Site
 
 Check = Callable[[], Awaitable[str | None]]
-"""Returns why the process fails the check, or None. Callers without a token see the reason."""
+"""A health check, which returns the reason for its failure, or None. Unauthenticated callers see the reason."""
 PROBE_PATHS = ("/livez", "/readyz")
 # Longer than a request waits for a leader, so that a check can give its own reason.
 CHECK_MAX_S = 8.0
@@ -20,7 +20,7 @@ _SHUTDOWN_S = 0.1
 
 
 def failing_if(has_failed: Callable[[], bool], reason: str) -> Check:
-    """A check that waits for nothing."""
+    """Return a health check that fails with `reason` while `has_failed()` is true."""
 
     async def check() -> str | None:
         return reason if has_failed() else None
@@ -29,8 +29,10 @@ def failing_if(has_failed: Callable[[], bool], reason: str) -> Check:
 
 
 def probe_routes(ready: Mapping[str, Check]) -> list[web.RouteDef]:
-    """`/livez` only needs the event loop: a restart repairs nothing else that a running process can report. `/readyz`
-    runs the `ready` checks too."""
+    """Return the routes `/livez` and `/readyz`. Only `/readyz` runs the checks in `ready`.
+
+    `/livez` just proves that the event loop runs: a restart would fix nothing else that a running process can report.
+    """
     live = {"ping": failing_if(lambda: False, "")}
     return [
         web.get("/livez", _probe("livez", live), allow_head=False),
@@ -71,7 +73,7 @@ async def _in_time(check: Check) -> str | None:
 async def serve_monitoring(
     routes: Iterable[web.RouteDef], address: tuple[str, int], connections: Connections
 ) -> web.AppRunner:
-    """Answer the routes in plain HTTP to every caller, until `await runner.cleanup()`. Raises OSError."""
+    """Serve the routes over plain HTTP without authentication, until `await runner.cleanup()`. Raises OSError."""
 
     @web.middleware
     async def in_turns(request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -1,7 +1,7 @@
-"""Ends transfers whose other end is too slow.
+"""Aborts transfers whose other end is too slow.
 
-The other end may pause for `idle_max_s` and must move `bytes_per_s_min` on average. Only the time for which we wait for
-it counts, not what our own disks take.
+The other end may pause for `idle_max_s`, and must transfer `bytes_per_s_min` on average. Only the time spent waiting
+for it counts, not the time that local disks take.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from raftreg.wan.paths import extend_for_connection
 async def incoming(
     read: Callable[[], Awaitable[bytes]], idle_max_s: float, bytes_per_s_min: int
 ) -> AsyncGenerator[bytes]:
-    """The pieces that `read` returns up to an empty one. Raises TimeoutError if their sender is too slow.
+    """Yield the pieces that `read` returns, until it returns b"". Raises TimeoutError if the sender is too slow.
 
-    Waiting uses up the time left, and each byte gives some of it back.
+    Waiting uses up a time budget of `idle_max_s`, and each byte received restores a part of it.
     """
     clock = asyncio.get_running_loop().time
     left_s = idle_max_s
@@ -36,7 +36,10 @@ async def incoming(
 
 
 async def read_body(request: web.Request, idle_max_s: float, bytes_per_s_min: int) -> bytes:
-    """Like `request.read`, but raises TimeoutError if the sender is too slow. A long round trip extends its pauses."""
+    """Read a request's whole body, and raise TimeoutError if the sender is too slow.
+
+    `idle_max_s` is extended on a connection with a long round trip.
+    """
     idle_max_s = extend_for_connection(idle_max_s, request.transport)
     body = bytearray()
     async for piece in incoming(request.content.readany, idle_max_s, bytes_per_s_min):
@@ -50,7 +53,10 @@ async def read_body(request: web.Request, idle_max_s: float, bytes_per_s_min: in
 async def outgoing(
     transport: asyncio.BaseTransport | None, idle_max_s: float, bytes_per_s_min: int
 ) -> AsyncIterator[None]:
-    """Send in this block. Raises TimeoutError if in `idle_max_s` the other end reads less than it must."""
+    """Enforce a minimum throughput on the data that the block sends.
+
+    Raises TimeoutError if the receiver reads less than `bytes_per_s_min` on average over a period of `idle_max_s`.
+    """
     async with asyncio.timeout(None) as limit:
         watch = _Watch(transport, limit, idle_max_s, idle_max_s * bytes_per_s_min)
         try:
@@ -60,9 +66,9 @@ async def outgoing(
 
 
 class _Watch:
-    """Lets `limit` expire after a period in which the other end has read less than `bytes_min`.
+    """A watchdog that expires the timeout `limit` after a period in which the receiver read less than `bytes_min`.
 
-    A closure that schedules itself would leave a reference cycle for every answer, and so cause garbage collections.
+    It is a class because a self-scheduling closure would leave a reference cycle for every response.
     """
 
     def __init__(
@@ -86,6 +92,9 @@ class _Watch:
 
 
 def _acked(transport: asyncio.BaseTransport | None) -> int:
-    """0 on systems that don't tell: there `idle_max_s` is the time for one piece."""
+    """Return the number of bytes that the other end has acknowledged by TCP.
+
+    Returns 0 on systems that don't report it. There, `idle_max_s` limits the whole block of `outgoing`.
+    """
     info = tcp.read_info(tcp.socket_of(transport))
     return 0 if info is None else info.acked_bytes

@@ -1,7 +1,7 @@
-"""The request of a quiet caller goes before the work of busy ones.
+"""Gives a caller with few requests (quiet) priority over callers with many requests in progress (busy).
 
-Turns bound what a caller does in one iteration of the event loop. But a read needs three iterations and a create six,
-and each would have a turn of every busy caller's requests, lists and answers. So these pause for a few iterations.
+`Turns` limits a caller's work in one loop iteration. But a read needs three iterations and a create six, and each
+iteration would also include work of every busy caller. So busy callers pause for a few iterations.
 """
 
 from __future__ import annotations
@@ -11,36 +11,39 @@ import time
 from collections.abc import Callable
 from contextvars import ContextVar
 
-# Enough for a create with its commit. Without other work they take microseconds.
+# Loop iterations of a pause: enough for a create with its commit. Without other work they take microseconds.
 _ITERATIONS = 8
-# Further quiet callers prolong a pause up to this time. Then busy callers have `_ITERATIONS` without one.
+# Further quiet callers prolong a pause up to this time. Then busy callers get `_ITERATIONS` without a pause.
 _PAUSE_MAX_S = 0.04
 # There are no pauses unless a busy caller has had work within this time.
 _CONTENDED_S = 0.1
 
 MUST_PAUSE: ContextVar[Callable[[], bool] | None] = ContextVar("must_pause", default=None)
-"""Tells whether the caller of this task's request is a busy one that `Precedence.holds`."""
+"""A function that returns whether this task's request must pause now, in favour of callers with less load."""
 
 
 async def give_way() -> None:
-    """Wait while quiet callers go before this task's request. Long work calls it between its pieces."""
+    """Wait while this task's request must yield to callers with less load. Long work calls this between its pieces."""
     must_pause = MUST_PAUSE.get()
     while must_pause is not None and must_pause():  # noqa: ASYNC110 - a pause is counted in iterations
         await asyncio.sleep(0)
 
 
 class Precedence:
-    """The pauses of one process."""
+    """Decides when callers with many requests (busy) pause, so that a caller with few (quiet) is served quickly."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._busy, self._contended_until = "", 0.0  # the last busy caller that had work
-        self._first: set[str] = set()  # for whom the others pause now, or next
-        self._ends_at: float | None = None  # of the pause under way, at the latest
-        self._left = 0  # iterations of the pause, or of the time without one that follows
+        self._first: set[str] = set()  # the quiet callers that the current or next pause is for
+        self._ends_at: float | None = None  # the latest end of the current pause; None outside a pause
+        self._left = 0  # iterations left in the pause, or in the unpaused time that follows it
 
     def arrived(self, quiet: str) -> None:
-        """A request of this quiet caller has come."""
+        """Start or extend a pause of the busy callers, because a request of the caller `quiet` has arrived.
+
+        Does nothing unless another, busy caller has had work recently. Right after a pause, the next one is deferred.
+        """
         if quiet == self._busy or self._clock() >= self._contended_until:
             return
         self._first.add(quiet)
@@ -51,7 +54,7 @@ class Precedence:
             self._left = _ITERATIONS
 
     def holds(self, busy: str) -> bool:
-        """Whether work of this busy caller must wait for a later iteration."""
+        """Record that the caller `busy` has work, and return whether that must wait for a later loop iteration."""
         self._busy, self._contended_until = busy, self._clock() + _CONTENDED_S
         return self._ends_at is not None and busy not in self._first
 

@@ -1,7 +1,7 @@
-"""One line in the log for each request that failed or changed something.
+"""Logs one line for each request that failed or changed something.
 
-The admission step of every listener writes it. Code below it adds what it knows with `note`: the caller, the
-reason of a refusal. The line has no header, query or body of the request.
+The admission middleware of each listener writes the line. Handlers add fields with `note`, such as the caller or the
+reason for a refusal. The line contains no header, query string or body of the request.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from raftreg.service import logs
 
 HEADER = "X-Openstack-Request-Id"
 CURRENT_ID: ContextVar[str | None] = ContextVar("request_id", default=None)
-"""The ID of the client's request for which this task works, for the requests that it sends to other zones."""
+"""The ID of the client request that this task serves. It is passed on in requests to other zones."""
 
 _NOTES = web.RequestKey("notes", dict[str, Any])
 _ID = re.compile(r"req-[0-9a-f-]{36}")
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
-# Balancers and monitoring ask all the time, and the cause of a failure has a line of its own.
+# Logged like plain reads: balancers and monitoring poll them constantly, and a failure's cause has its own line.
 _PROBES = frozenset({"/healthcheck", "/livez", "/readyz"})
-# Another process takes the request.
+# Statuses that send the client to another process.
 _ELSEWHERE = frozenset({307, 421})
 _PATH_CHARS_MAX = 300
 _FIRST = dict.fromkeys(("request_id", "user", "project"))
-# `uuid4` would take a tenth of the time of a read, so IDs are made in advance, so many at once.
+# Request IDs are generated in batches of this size, because `uuid4` would take a tenth of the time of a read.
 _IDS_AT_ONCE = 256
 _FORM = b"req-xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx "
 _VARIANTS = bytes.maketrans(b"0123456789abcdef", 4 * b"89ab")
@@ -40,23 +40,27 @@ _unused_ids: list[str] = []
 
 
 def notes_of(request: web.BaseRequest) -> dict[str, Any]:
-    """The fields of the request's line so far."""
+    """Return the mutable dictionary of fields for the request's log line."""
     notes: dict[str, Any] = request._state.setdefault(_NOTES, {})  # the request's own methods take much longer
     return notes
 
 
 def note(request: web.BaseRequest, **fields: object) -> None:
-    """Add fields to the request's line. An `outcome` among them replaces the one that method and status suggest."""
+    """Add fields to the request's log line. The field `outcome` overrides the outcome derived from method and
+    status.
+    """
     notes_of(request).update(fields)
 
 
 def broken(request: web.BaseRequest, reason: str) -> None:
-    """Note why an answer was not completed. The first reason stays: later ones are its consequences."""
+    """Record for the log why a response was not completed. The first reason is kept, since later ones result from
+    it.
+    """
     notes_of(request).setdefault("broken", reason)
 
 
 def request_id(request: web.BaseRequest) -> str:
-    """Return the request's ID: the one that was noted, or else a new one."""
+    """Return the request's ID, and generate it first if the request has none."""
     notes = request._state.get(_NOTES) or notes_of(request)
     found: str | None = notes.get("request_id")
     if not found:
@@ -67,7 +71,7 @@ def request_id(request: web.BaseRequest) -> str:
 
 
 def _new_ids() -> list[str]:
-    """Each has a UUID of version 4."""
+    """Generate a batch of request IDs, each "req-" followed by a random UUID (version 4)."""
     text = bytearray(os.urandom(len(_FORM) * _IDS_AT_ONCE // 2).hex().encode())
     for at, letter in enumerate(_FORM):
         column = slice(at, None, len(_FORM))
@@ -85,8 +89,10 @@ def given_id(request: web.BaseRequest) -> str | None:
 
 
 class RequestLog:
-    """`api` names the listener; routes with a path in `reads` never change anything. A request `began` at a time of the
-    performance counter."""
+    """Writes the log lines for the finished requests of one listener, which `api` names.
+
+    `reads` lists the paths of routes that change nothing. The methods' `began` is a value of `time.perf_counter`.
+    """
 
     def __init__(self, api: str, reads: Collection[str]) -> None:
         self._api = api

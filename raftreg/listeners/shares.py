@@ -1,7 +1,7 @@
-"""Places that callers share, so that none of them can take all.
+"""Divides a limited resource, such as request slots or memory, among callers so that none can take all of it.
 
-A caller may take a place while at least as many are free as it has. One caller alone gets half of the places. Each
-further one gets half of the rest, however many the others hold. No configuration is needed for that.
+A caller may take a unit while more units are free than it holds. So a single caller gets half of the units, and each
+further caller gets half of the rest, however many the others hold. This needs no configuration.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from contextlib import AbstractContextManager
 
 
 def has_share(own: int, taken: int, total: int, wanted: int = 1) -> bool:
-    """Whether a caller that has `own` of the `taken` places may take `wanted` more."""
+    """Return whether a caller that holds `own` of the `taken` units of a resource may take `wanted` more."""
     return own + wanted <= total - taken
 
 
 class Shares:
-    """Places, or bytes of memory, and who has how many of them."""
+    """Tracks each caller's share of a limited resource, such as request slots or bytes of memory."""
 
     def __init__(self, total: int) -> None:
         self.total = total
@@ -23,16 +23,16 @@ class Shares:
         self._own: dict[str, int] = {}
 
     def free_for(self, caller: str, wanted: int = 1) -> bool:
-        """Whether the caller may take so many now."""
+        """Return whether the caller may take `wanted` more units now."""
         return has_share(self._own.get(caller, 0), self._taken, self.total, wanted)
 
     def take(self, caller: str, count: int = 1) -> None:
-        """Give the caller so many, for which `free_for` was asked before."""
+        """Assign `count` units to the caller, without checking the limit. Call `free_for` first."""
         self._taken += count
         self._own[caller] = self._own.get(caller, 0) + count
 
     def take_if_free(self, caller: str) -> bool:
-        """Give the caller one, if it may take it now."""
+        """Assign one unit to the caller if its share permits that, and return whether it did."""
         own = self._own.get(caller, 0) + 1
         if own > self.total - self._taken:
             return False
@@ -41,18 +41,21 @@ class Shares:
         return True
 
     def give_back(self, caller: str, count: int = 1) -> None:
-        """The caller needs them no longer."""
+        """Release `count` units that the caller holds."""
         self._taken -= count
         if left := self._own.pop(caller, 0) - count:
             self._own[caller] = left
 
     def taken(self, caller: str, count: int = 1) -> AbstractContextManager[None]:
-        """The caller has them during the block."""
+        """Return a context manager that holds `count` units for the caller, without checking the limit."""
         return _Taken(self, caller, count)
 
 
 class _Taken:
-    """Every request has several such blocks, and a generator would take three times as long."""
+    """The context manager that holds units of `Shares` for a caller.
+
+    Every request uses several, and `contextmanager` would take three times as long.
+    """
 
     __slots__ = ("_caller", "_count", "_shares")
 

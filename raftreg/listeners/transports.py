@@ -1,11 +1,14 @@
-"""Ends a connection at once, whatever its state."""
+"""Aborts an asyncio transport safely, even if it is already closing."""
 
 import asyncio
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
-    """In Python 3.11.2, asyncio's TLS transport forgets its protocol at a second `close`, and then can't be aborted.
-    Its shutdown is under way, and has a time limit."""
+    """Abort a connection, even if it is already closing.
+
+    In Python 3.11.2, aborting a TLS transport that was closed twice raises AttributeError. That is ignored, since the
+    shutdown is then in progress and has a timeout.
+    """
     try:
         transport.abort()
     except AttributeError:

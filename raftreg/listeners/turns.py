@@ -1,4 +1,4 @@
-"""Work that arrives together begins in turns, so that a flood from one caller holds nobody else up."""
+"""Limits the work that each caller starts per loop iteration, so that one caller's flood doesn't delay the others."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-# Of an iteration that took long, each such time allows one more piece of work of at most a millisecond.
+# A long iteration earns one extra short task (at most a millisecond) per this interval.
 _SPARE_EVERY_S = 0.01
-# After each such run of turns without another caller's, a caller may begin `at_once` more in an iteration.
+# After each run of this many turns without another caller, a caller may start `at_once` more tasks per iteration.
 _RUN_TURNS = 64
 
 
 def spare_turns(since: float) -> int:
-    """How many more short pieces of work may begin because none could since this `time.monotonic()`.
+    """Return how many extra short tasks may start to make up for the wait since the monotonic time `since`.
 
-    An iteration with a slow commit takes hundreds of milliseconds. With a fixed number in each, clients would give up
-    before their turn and queue again, and nobody new would get in. For each queue that asks, they take a tenth of
-    that time at most.
+    A loop iteration with a slow commit takes hundreds of milliseconds. With a fixed number of tasks per iteration,
+    clients would time out and queue again, and no new client would get in. For each queue, the extra tasks take at most
+    a tenth of the time waited.
     """
     return max(0, int((time.monotonic() - since) / _SPARE_EVERY_S))
 
 
 class Turns:
-    """In each iteration of the event loop, every caller may begin `at_once` pieces of work. The rest waits in order.
+    """A fair scheduler that lets each caller start `at_once` tasks per loop iteration, and queues the rest in order.
 
-    With `every_s` it may begin so many in that time instead. If the pieces are `short`, a millisecond at most, the
-    callers also share the `spare_turns`.
+    A *turn* is the permission to start one task. With `every_s`, the limit applies per interval instead of per
+    iteration. If the tasks are `short` (a millisecond at most), the callers also share the `spare_turns`.
 
-    Waiting costs more than a short read. So while a caller stays alone, its number grows up to `alone_max`. The first
-    turn of another caller ends that. A caller begins nothing while `holds(caller)`.
+    Queueing costs more than a short read, so the limit of a lone caller grows up to `alone_max`, until another caller
+    takes a turn. A caller starts nothing while `holds(caller)` is true.
     """
 
     def __init__(
@@ -57,12 +57,15 @@ class Turns:
         return any(self._waiting.values())
 
     async def begin(self, caller: str) -> None:
-        """Wait for a turn of this caller. The first ones need not wait."""
+        """Wait until the caller may start another task. Within the caller's limit, this returns at once."""
         if (turn := self.queue(caller)) is not None:
             await turn
 
     def queue(self, caller: str) -> asyncio.Future[None] | None:
-        """A turn of this caller to wait for, or None: it has come. One that ends before is skipped."""
+        """Request permission to start a task. Return None if the caller may start now, or else a future to await.
+
+        A future that is cancelled or fails while it is queued is skipped.
+        """
         begun = self._begun.get(caller)
         if begun is None:
             self._go_on(caller)
@@ -81,7 +84,7 @@ class Turns:
         return min(self._alone_max, self._at_once * (1 + runs))
 
     def _next(self, caller: str, since: float) -> None:
-        """A new iteration, or the next `every_s`."""
+        """Release the caller's next queued tasks, at the start of a new loop iteration or `every_s` interval."""
         waiting = self._waiting.get(caller)
         if not waiting:
             self._waiting.pop(caller, None)

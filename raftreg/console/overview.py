@@ -99,7 +99,12 @@ def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, 
     others = sorted({*learners, *best["observers"], *statuses} - {*voters})
     peers = []
     for name in (*voters, *others):
-        kind = "voter" if name in voters else "learner" if name in learners else "observer"
+        if name in voters:
+            kind = "voter"
+        elif name in learners:
+            kind = "learner"
+        else:
+            kind = "observer"
         peer: Document = {"name": name, "kind": kind, "connected": None, "lag": None}
         if name == best["name"] and links is not None:
             peer |= {"connected": True, "lag": 0}

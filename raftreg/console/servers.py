@@ -42,13 +42,16 @@ class ServerSummary:
         """
         if queries.level(self._view()) < backups.LEVEL:
             return None
-        if (began := time.monotonic()) >= self._reused_until:
+        began = time.monotonic()
+        if began >= self._reused_until:
             self._last = self._made()
             self._reused_until = began + min((time.monotonic() - began) * REUSE_TIMES, REUSE_MAX_S)
         return self._last
 
     def _made(self) -> Document:
-        report = Report(self._view(), now_us := self._now_us())
+        view = self._view()
+        now_us = self._now_us()
+        report = Report(view, now_us)
         sums = report.sums()
         zones = sorted(sums["zones"].items(), key=lambda zone: _danger(zone[1]), reverse=True)
         return {

@@ -97,7 +97,8 @@ def sent_at_once(
         and message.version == HttpVersion11
         and not message.should_close
     )
-    if not is_usual or (transport := _idle_transport(request)) is None:
+    transport = _idle_transport(request) if is_usual else None
+    if transport is None:
         return False
     assert isinstance(body, bytes)
     headers[hdrs.CONTENT_LENGTH] = str(len(body))
@@ -121,7 +122,8 @@ def _idle_transport(request: web.Request) -> asyncio.Transport | None:
 async def _write_in_pieces(response: web.StreamResponse) -> None:
     """Write a long body in pieces, and let other requests run between them. `write_eof` sends any remainder."""
     if isinstance(response, LongResponse):
-        pieces, response.pieces = response.pieces, []  # aiohttp keeps the response until the next request
+        pieces = response.pieces
+        response.pieces = []  # aiohttp keeps the response until the next request
         for piece in pieces:
             await response.write(piece)
             await asyncio.sleep(0)

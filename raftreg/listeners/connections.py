@@ -476,7 +476,10 @@ class Connections:
         """
         oldest = time.monotonic() - self._limits.connection_idle_max_s
         for group in (self._strangers, self._known):
-            while group.unused and (first := next(iter(group.unused))).used_at < oldest:
+            while group.unused:
+                first = next(iter(group.unused))
+                if first.used_at >= oldest:
+                    break
                 self._cut(first, _IDLE)
         failed_since = time.monotonic() - _FAILING_S
         self._failing = {address: at for address, at in self._failing.items() if at > failed_since}
@@ -497,12 +500,13 @@ class Connections:
         del new[_IDLE], new["shutdown"]
         if not new or now < self._reported_at + _REPORT_S:
             return
-        self._reported_at, self._reported = now, Counter(self.closed)
+        self._reported_at = now
+        self._reported = Counter(self.closed)
         reasons = ", ".join(f"{count} ({reason})" for reason, count in new.items())
         logger.warning(
             "connections closed: %s%s; %d are open",
             reasons,
-            owner and f", the last one of {owner}",
+            f", the last one of {owner}" if owner else "",
             self.open,
         )
 

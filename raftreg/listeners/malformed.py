@@ -69,10 +69,8 @@ class MalformedRequests(logging.Filter):
         words = _WORDS.match(error.message[:_SHOWN_CHARS_MAX])
         reason = words[0].removesuffix(" b").strip() if words else ""
         address = record.args[0] if isinstance(record.args, tuple) and record.args else "an unknown address"
-        record.msg, record.args = (
-            "requests that can't be parsed: %d, the last one from %s: %s",
-            (self._count, address, reason),
-        )
+        record.msg = "requests that can't be parsed: %d, the last one from %s: %s"
+        record.args = (self._count, address, reason)
         record.levelno = logging.WARNING
         record.levelname = "WARNING"
         record.exc_info = record.exc_text = None

@@ -102,7 +102,8 @@ class RequestMetrics(Collector):
         if route in self._streams:
             return
         if route not in self._buckets:
-            self._buckets[route], self._sums_s[route] = [0] * len(REQUEST_BUCKETS_S), 0.0
+            self._buckets[route] = [0] * len(REQUEST_BUCKETS_S)
+            self._sums_s[route] = 0.0
         self._buckets[route][bisect_left(REQUEST_BUCKETS_S, seconds)] += 1
         self._sums_s[route] += seconds
 

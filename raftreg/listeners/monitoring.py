@@ -48,12 +48,14 @@ def _probe(probe: str, checks: Mapping[str, Check]) -> Handler:
         has_failed = any(reasons.values())
         if not has_failed and "verbose" not in request.query:
             return web.Response(text="ok\n")
-        lines = [
-            f"[-]{name} failed: {reasons[name]}"
-            if reasons.get(name)
-            else f"[+]{name} {'ok' if name in reasons else 'excluded: ok'}"
-            for name in checks
-        ]
+        lines = []
+        for name in checks:
+            if name in excluded:
+                lines.append(f"[+]{name} excluded: ok")
+            elif reasons[name]:
+                lines.append(f"[-]{name} failed: {reasons[name]}")
+            else:
+                lines.append(f"[+]{name} ok")
         if excluded - set(checks):
             lines.append("warn: `exclude` names a check that this process does not have")
         lines.append(f"{probe} check {'failed' if has_failed else 'passed'}")

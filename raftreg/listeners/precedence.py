@@ -34,7 +34,8 @@ class Precedence:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._busy, self._contended_until = "", 0.0  # the last busy caller that had work
+        self._busy = ""  # the last busy caller that had work
+        self._contended_until = 0.0
         self._first: set[str] = set()  # the quiet callers that the current or next pause is for
         self._ends_at: float | None = None  # the latest end of the current pause; None outside a pause
         self._left = 0  # iterations left in the pause, or in the unpaused time that follows it
@@ -55,14 +56,16 @@ class Precedence:
 
     def holds(self, busy: str) -> bool:
         """Record that the caller `busy` has work, and return whether that must wait for a later loop iteration."""
-        self._busy, self._contended_until = busy, self._clock() + _CONTENDED_S
+        self._busy = busy
+        self._contended_until = self._clock() + _CONTENDED_S
         return self._ends_at is not None and busy not in self._first
 
     def _count(self) -> None:
         self._left -= 1
         if self._ends_at is not None and (not self._left or self._clock() >= self._ends_at):
             self._first.clear()
-            self._ends_at, self._left = None, _ITERATIONS if self._left else 1
+            self._ends_at = None
+            self._left = _ITERATIONS if self._left else 1
         elif not self._left and self._first:
             self._ends_at = self._clock() + _PAUSE_MAX_S
             self._left = _ITERATIONS

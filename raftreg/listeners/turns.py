@@ -47,7 +47,8 @@ class Turns:
         self._short = short
         self._alone_max = max(at_once, alone_max)
         self._holds = holds
-        self._last, self._run = "", 0  # who had the last turn, and how many in a row
+        self._last = ""  # the caller that had the last turn
+        self._run = 0  # the number of its consecutive turns
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -73,7 +74,8 @@ class Turns:
         is_free = (begun < self._at_once or begun < self._allowed(caller)) and not self._waiting.get(caller)
         if is_free and not (self._holds and self._holds(caller)):
             self._begun[caller] = begun + 1
-            self._last, self._run = caller, self._run + 1 if caller == self._last else 1
+            self._run = self._run + 1 if caller == self._last else 1
+            self._last = caller
             return None
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(caller, deque()).append(turn)
@@ -102,7 +104,8 @@ class Turns:
                 turn.set_result(None)
                 begun += 1
         self._begun[caller] = begun
-        self._last, self._run = caller, self._run + begun if caller == self._last else begun
+        self._run = self._run + begun if caller == self._last else begun
+        self._last = caller
         self._go_on(caller)
 
     def _go_on(self, caller: str) -> None:

@@ -18,7 +18,7 @@ FAR_ANSWER_MAX_S = 3.0
 """The timeout of a second attempt if no peer has responded within `ANSWER_MAX_S`, as over a satellite link."""
 REUSE_S = 0.2
 """How long an overview is cached, so that the peers' load does not grow with the number of open consoles."""
-_OF_PEER = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
+_STATUS_FIELDS = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
 
 
 class Overview:
@@ -26,7 +26,7 @@ class Overview:
 
     def __init__(self, registry: Client) -> None:
         self._registry = registry
-        self._asking = asyncio.Lock()
+        self._query_lock = asyncio.Lock()
         self._last: tuple[float, Document | str] = float("-inf"), {}
 
     async def close(self) -> None:
@@ -38,16 +38,16 @@ class Overview:
 
         `activity` comes from the leader, or else the peer with the latest state. It is None if that request fails.
         """
-        async with self._asking:
+        async with self._query_lock:
             if time.monotonic() - self._last[0] > REUSE_S:
-                found = await self._asked()
-                self._last = time.monotonic(), found
-            _, found = self._last
-        if isinstance(found, str):
-            raise errors.Unavailable(found)
-        return found
+                result = await self._query_peers()
+                self._last = time.monotonic(), result
+            _, result = self._last
+        if isinstance(result, str):
+            raise errors.Unavailable(result)
+        return result
 
-    async def _asked(self) -> Document | str:
+    async def _query_peers(self) -> Document | str:
         """Query the peers, and return the overview, or an error message if none responds.
 
         The error is returned so that it is cached too. Otherwise callers would queue up, each waiting for a timeout.
@@ -62,12 +62,12 @@ class Overview:
         url = max(statuses, key=lambda url: _authority(statuses[url]))
         best = statuses[url]
         names = {endpoint.url: endpoint.name for endpoint in self._registry.endpoints}
-        why = {names.get(url): message for url, message in failures.items()}
+        failures_by_name = {names.get(url): message for url, message in failures.items()}
         leads = best["role"] == "leader"
         return {
             # The others may still follow a leader that only this client can't reach.
             "leader": best["name"] if leads else best["leader"],
-            "peers": _peers(best, {status["name"]: status for status in statuses.values()}, why),
+            "peers": _peers(best, {status["name"]: status for status in statuses.values()}, failures_by_name),
             "activity": await self._activity(url),
             "recent_backup": newest.has_recent(statuses.values()),
         }
@@ -88,7 +88,7 @@ def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
     return status["epoch"], status["role"] == "leader", status["leader"] is not None, status["term"], status["applied"]
 
 
-def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, str]) -> list[Document]:
+def _peers(best: Document, statuses: dict[str, Document], failures: dict[str | None, str]) -> list[Document]:
     """Return the overview's entry for each peer: voters first, then learners and observers.
 
     `connected` and `lag` come from the status `best`, and are None unless that is the leader's.
@@ -113,9 +113,9 @@ def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, 
             lag = None if link["match"] is None else max(0, best["commit"] - link["match"])
             peer |= {"connected": link["connected"], "lag": lag if link["connected"] else None}
         if name in statuses:
-            peer["status"] = {field: statuses[name][field] for field in _OF_PEER}
+            peer["status"] = {field: statuses[name][field] for field in _STATUS_FIELDS}
             peer["status"]["db_bytes"] = statuses[name]["db"]["used_bytes"]
         elif kind == "voter":
-            peer["failure"] = why.get(name, "it does not respond")
+            peer["failure"] = failures.get(name, "it does not respond")
         peers.append(peer)
     return peers

@@ -36,14 +36,16 @@ class Page:
 
     def __init__(self, source: Source) -> None:
         # Read at the start: an upgrade may replace the files while this process still runs the older release.
-        self._files = {one.name: one.read_bytes() for one in _FILES.iterdir() if PurePath(one.name).suffix in _TYPES}
+        self._files = {
+            file.name: file.read_bytes() for file in _FILES.iterdir() if PurePath(file.name).suffix in _TYPES
+        }
         self._files["source.js"] = self._files[f"{source}.js"]
 
     def routes(self) -> list[web.RouteDef]:
         bare, *files = ROUTES
         return [
             web.get(bare, self.enter, allow_head=False),
-            *(web.get(at, self.file, allow_head=False) for at in files),
+            *(web.get(path, self.file, allow_head=False) for path in files),
         ]
 
     async def enter(self, _request: web.Request) -> web.Response:

@@ -44,16 +44,16 @@ class ServerSummary:
             return None
         began = time.monotonic()
         if began >= self._reused_until:
-            self._last = self._made()
+            self._last = self._compute()
             self._reused_until = began + min((time.monotonic() - began) * REUSE_TIMES, REUSE_MAX_S)
         return self._last
 
-    def _made(self) -> Document:
+    def _compute(self) -> Document:
         view = self._view()
         now_us = self._now_us()
         report = Report(view, now_us)
         sums = report.sums()
-        zones = sorted(sums["zones"].items(), key=lambda zone: _danger(zone[1]), reverse=True)
+        zones = sorted(sums["zones"].items(), key=lambda zone: _risk(zone[1]), reverse=True)
         return {
             "time": now_us,
             "sums": {**sums, "zones": dict(zones[:ZONES_MAX])},
@@ -62,7 +62,7 @@ class ServerSummary:
         }
 
 
-def _danger(sums: ZoneServers) -> tuple[bool, int, int, int]:
+def _risk(sums: ZoneServers) -> tuple[bool, int, int, int]:
     """Return a sort key that is highest for the zone whose servers are most at risk."""
     at_risk = sums["servers"] - sums["states"]["safe"] - sums["states"]["behind"]
     return (sums["last_run_s"] or 0) > STOPPED_S, at_risk, sums["without_copy"], sums["oldest_s"] or 0

@@ -56,7 +56,7 @@ class Admission:
         async def stamp(request: web.Request, response: web.StreamResponse) -> None:
             self.stamp(request, response)
 
-        app = web.Application(middlewares=[self._routed, *inner], client_max_size=body_max_bytes)
+        app = web.Application(middlewares=[self._middleware, *inner], client_max_size=body_max_bytes)
         app.on_response_prepare.append(stamp)
         through_router = app._handle
 
@@ -66,7 +66,7 @@ class Admission:
             if known is None or hdrs.EXPECT in message.headers:
                 return through_router(request)
             request._match_info, handler, route = known
-            return self._step(request, handler, route)
+            return self._serve(request, handler, route)
 
         vars(app)["_handle"] = handle  # what aiohttp's server calls
         return app
@@ -96,22 +96,22 @@ class Admission:
     # The middleware itself.
 
     @web.middleware
-    async def _routed(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if (other := self.rewritten(request)) is not None:
             return await request.app._handle(other)
         match = request.match_info
         url = request._message.path
         route = self._routes.get(match.route) or self._route(match.route)
         # Other URLs with path parameters are used only once, and not worth caching.
-        comes_again = request.method == "GET" or not match
+        may_recur = request.method == "GET" or not match
         # Requests can share the match, since only a nested application modifies it.
-        if comes_again and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
+        if may_recur and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
             if len(self._urls) >= _URLS_MAX:
                 self._urls.clear()
             self._urls[request.method, url] = match, handler, route
-        return await self._step(request, handler, route)
+        return await self._serve(request, handler, route)
 
-    async def _step(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+    async def _serve(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
         began = time.perf_counter()
         try:
             with self._connections.serving(request.protocol):
@@ -130,9 +130,9 @@ class Admission:
         self._log.answered(request, response, began)
         return response
 
-    def _route(self, found: web.AbstractRoute) -> Route:
-        if found.resource is None:  # aiohttp makes such a route for each request
+    def _route(self, matched: web.AbstractRoute) -> Route:
+        if matched.resource is None:  # aiohttp makes such a route for each request
             return UNKNOWN
-        path = found.resource.canonical
-        route = self._routes[found] = Route(f"{found.method} {path}", path)
+        path = matched.resource.canonical
+        route = self._routes[matched] = Route(f"{matched.method} {path}", path)
         return route

@@ -85,7 +85,7 @@ def sent_at_once(
     headers = response._headers
     message = request._message
     status = response._status
-    is_usual = (
+    is_simple = (
         isinstance(body, bytes)
         and len(body) <= _SHORT_BYTES
         and status not in (204, 304)
@@ -97,7 +97,7 @@ def sent_at_once(
         and message.version == HttpVersion11
         and not message.should_close
     )
-    transport = _idle_transport(request) if is_usual else None
+    transport = _idle_transport(request) if is_simple else None
     if transport is None:
         return False
     assert isinstance(body, bytes)
@@ -131,11 +131,11 @@ async def _write_in_pieces(response: web.StreamResponse) -> None:
     if not isinstance(response, web.Response) or not isinstance(response.body, bytes):
         return
     body = response.body
-    at = 0
-    while len(body) - at > _PIECE_BYTES:
-        await response.write(body[at : at + _PIECE_BYTES])
+    offset = 0
+    while len(body) - offset > _PIECE_BYTES:
+        await response.write(body[offset : offset + _PIECE_BYTES])
         await asyncio.sleep(0)
         await give_way()
-        at += _PIECE_BYTES
-    if at:
-        response.body = body[at:]
+        offset += _PIECE_BYTES
+    if offset:
+        response.body = body[offset:]

@@ -56,7 +56,7 @@ _QUIET_REQUESTS_MAX = 8
 # Interval between the unauthenticated requests of one address. Each takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
 _MOMENT_S = 0.01
-_SWEEP_S = 1.0
+_IDLE_CHECK_S = 1.0
 # A flood is reported once in this time, with the number of connections that were closed.
 _REPORT_S = 10.0
 # Pause in accepting connections after the system has refused another file descriptor.
@@ -200,15 +200,15 @@ class Connections:
         alone_max = requests_at_once + _MORE_IF_ALONE
         self._parsing = Parsing(requests_at_once, alone_max)
         self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
-        self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
+        self._repeated_handshakes = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: dict[str, float] = {}  # addresses whose last handshake failed, and when
         self._precedence = Precedence()
         self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
-        self._of_strangers = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
+        self._stranger_requests = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
         self.closed: Counter[str] = Counter()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
-        self._sweeping: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
 
     @property
     def open(self) -> int:
@@ -238,8 +238,8 @@ class Connections:
         loop = asyncio.get_running_loop()
         listener = Listener(self, factory, tls)
         try:
-            found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-            for family, _, _, _, address in dict.fromkeys(found):
+            addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            for family, _, _, _, address in dict.fromkeys(addresses):
                 listener.bind(family, address)
         except socket.gaierror as error:
             advice = f"can't listen there: {error.strerror}; repair DNS, or add this machine's name to /etc/hosts"
@@ -247,8 +247,8 @@ class Connections:
         except OSError as error:
             listener.close()
             raise OSError(error.errno, error.strerror, f"{host}:{port}") from None
-        if self._sweeping is None:
-            self._sweeping = loop.call_later(_SWEEP_S, self._sweep)
+        if self._idle_timer is None:
+            self._idle_timer = loop.call_later(_IDLE_CHECK_S, self._close_idle)
         return listener
 
     def accepted(
@@ -258,24 +258,24 @@ class Connections:
 
         If a limit is exceeded, a connection is closed, possibly this new one.
         """
-        own = _Socket(plain, lambda: self._ended(connection))
-        own.setblocking(False)
-        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = _Connection(_customer(address), own)
+        tracked = _Socket(plain, lambda: self._on_socket_closed(connection))
+        tracked.setblocking(False)
+        tracked.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection = _Connection(_address_key(address), tracked)
         self._join(connection)
-        self._bound(connection, self._address_max, "connections_address_max")
+        self._enforce_limits(connection, self._address_max, "connections_address_max")
         opening = connection.opening = asyncio.get_running_loop().create_task(self._open(connection, factory, tls))
         # The task may be cancelled before it starts, and would then not close the socket.
-        opening.add_done_callback(lambda done: own.close() if done.cancelled() else None)
+        opening.add_done_callback(lambda done: tracked.close() if done.cancelled() else None)
         return opening
 
     async def _open(self, connection: _Connection, factory: Factory, tls: ssl.SSLContext | None) -> None:
-        def made() -> asyncio.BaseProtocol:
+        def make_protocol() -> asyncio.BaseProtocol:
             connection.protocol = factory()
             self._by_protocol[connection.protocol] = connection
             if isinstance(connection.protocol, web.RequestHandler):
                 return Intake(
-                    connection.protocol, self._parsing, lambda: connection.owner, partial(self._arrived, connection)
+                    connection.protocol, self._parsing, lambda: connection.owner, partial(self._on_input, connection)
                 )
             return connection.protocol
 
@@ -285,12 +285,12 @@ class Connections:
                 # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at
                 # once.
                 async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
-                    await _readable(connection.socket)
-                    turns = self._repeated if connection.owner in self._failing else self._handshakes
+                    await _wait_readable(connection.socket)
+                    turns = self._repeated_handshakes if connection.owner in self._failing else self._handshakes
                     await turns.begin(connection.owner)
             connection.opening = None
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-                made, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
+                make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
             )
         except OSError as error:  # includes TLS errors and the timeout
             logger.debug("a connection from %s ended in its handshake: %r", connection.owner, error)
@@ -323,7 +323,7 @@ class Connections:
         """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
-            turns = self._requests if connection.is_known else self._of_strangers
+            turns = self._requests if connection.is_known else self._stranger_requests
             MUST_PAUSE.set(partial(self._must_pause, connection.owner))
             connection.turn = turns.queue(connection.owner)
             try:
@@ -334,13 +334,13 @@ class Connections:
                 connection.turn = None
 
     def _is_busy(self, caller: str) -> bool:
-        own = self._owners.get(caller)
-        return own is not None and own.open - len(own.unused) > _QUIET_REQUESTS_MAX
+        group = self._owners.get(caller)
+        return group is not None and group.open - len(group.unused) > _QUIET_REQUESTS_MAX
 
     def _must_pause(self, caller: str) -> bool:
         return self._is_busy(caller) and self._precedence.holds(caller)
 
-    def _arrived(self, connection: _Connection) -> None:
+    def _on_input(self, connection: _Connection) -> None:
         """Give a known caller with little load priority when input arrives on its idle connection."""
         if connection.is_known and not connection.requests and not self._is_busy(connection.owner):
             self._precedence.arrived(connection.owner)
@@ -402,7 +402,7 @@ class Connections:
         connection.owner = caller
         connection.is_known = True
         self._join(connection)
-        self._bound(connection, self._caller_max, "connections_caller_max")
+        self._enforce_limits(connection, self._caller_max, "connections_caller_max")
 
     # -- bounds -----------------------------------------------------------------------------------------------------
 
@@ -429,7 +429,7 @@ class Connections:
         if not connection.is_checked and not self._owners[connection.owner].open:
             del self._owners[connection.owner]
 
-    def _bound(self, connection: _Connection, owner_max: int, reason: str) -> None:
+    def _enforce_limits(self, connection: _Connection, owner_max: int, reason: str) -> None:
         """Close the least recently used connection if this connection's owner, or the process, has too many."""
         owner = self._owners[connection.owner]
         if owner.open > owner_max and owner.unused:
@@ -459,7 +459,7 @@ class Connections:
                 connection.socket.shutdown(socket.SHUT_RDWR)
         self._report(connection.owner)
 
-    def _ended(self, connection: _Connection) -> None:
+    def _on_socket_closed(self, connection: _Connection) -> None:
         """Forget a connection whose socket was closed, and fail its queued request, if any."""
         if connection.protocol is not None:
             self._by_protocol.pop(connection.protocol, None)
@@ -469,7 +469,7 @@ class Connections:
             self._leave(connection)
             connection.is_over = True
 
-    def _sweep(self) -> None:
+    def _close_idle(self) -> None:
         """Close idle connections, forget old handshake failures, and schedule the next run.
 
         A connection that never completes its request headers also counts as idle.
@@ -482,9 +482,9 @@ class Connections:
                     break
                 self._cut(first, _IDLE)
         failed_since = time.monotonic() - _FAILING_S
-        self._failing = {address: at for address, at in self._failing.items() if at > failed_since}
+        self._failing = {address: failed_at for address, failed_at in self._failing.items() if failed_at > failed_since}
         self._report("")
-        self._sweeping = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+        self._idle_timer = asyncio.get_running_loop().call_later(_IDLE_CHECK_S, self._close_idle)
 
     def refused(self, error: OSError) -> None:
         """Log that `accept` failed for lack of descriptors or memory, and close the least recently used connection."""
@@ -512,9 +512,9 @@ class Connections:
 
     def close(self) -> None:
         """Close all connections that are not in use. All listeners must already be closed."""
-        if self._sweeping is not None:
-            self._sweeping.cancel()
-            self._sweeping = None
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         for connection in [*self._strangers.unused, *self._checked.unused, *self._known.unused]:
             self._cut(connection, "shutdown")
 
@@ -532,33 +532,33 @@ class Listener:
 
     def bind(self, family: int, address: object) -> None:
         """Add a listening socket at `address`, and start accepting connections on it."""
-        own = socket.socket(family, socket.SOCK_STREAM)
-        self.sockets.append(own)
-        own.setblocking(False)
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listening = socket.socket(family, socket.SOCK_STREAM)
+        self.sockets.append(listening)
+        listening.setblocking(False)
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            own.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        own.bind(address)  # type: ignore[arg-type]
-        own.listen(_BACKLOG)
-        self._resume(own)
+            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        listening.bind(address)  # type: ignore[arg-type]
+        listening.listen(_BACKLOG)
+        self._resume(listening)
 
-    def _resume(self, own: socket.socket) -> None:
-        if own in self.sockets:
-            asyncio.get_running_loop().add_reader(own, self._accept, own)
+    def _resume(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
-    def _accept(self, own: socket.socket) -> None:
+    def _accept(self, listening: socket.socket) -> None:
         since = self._left_waiting_at
         self._left_waiting_at = None
         for _ in range(_ACCEPTS_MAX + (0 if since is None else spare_turns(since))):
             try:
-                accepted, address = own.accept()
+                accepted, address = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
                 self._connections.refused(error)
                 loop = asyncio.get_running_loop()
-                loop.remove_reader(own)
-                loop.call_later(_PAUSE_S, self._resume, own)
+                loop.remove_reader(listening)
+                loop.call_later(_PAUSE_S, self._resume, listening)
                 return
             handshake = self._connections.accepted(accepted, address[0], self._factory, self._tls)
             self._handshakes.add(handshake)
@@ -569,9 +569,9 @@ class Listener:
         """Stop accepting connections. Established connections stay open."""
         sockets = self.sockets
         self.sockets = []
-        for own in sockets:
-            asyncio.get_running_loop().remove_reader(own)
-            own.close()
+        for listening in sockets:
+            asyncio.get_running_loop().remove_reader(listening)
+            listening.close()
 
 
 class Site(web.BaseSite):
@@ -603,7 +603,7 @@ class Site(web.BaseSite):
         self._server = listener  # type: ignore[assignment]  # it has what aiohttp uses: sockets and close()
 
 
-async def _readable(accepted: socket.socket) -> None:
+async def _wait_readable(accepted: socket.socket) -> None:
     """Wait until the socket is readable: the client has sent data or has disconnected."""
     loop = asyncio.get_running_loop()
     arrived = asyncio.Event()
@@ -614,7 +614,7 @@ async def _readable(accepted: socket.socket) -> None:
         loop.remove_reader(accepted)
 
 
-def _customer(address: str) -> str:
+def _address_key(address: str) -> str:
     """Return the key for per-address limits: an IPv4 address itself, or the /64 network of an IPv6 address."""
     if ":" not in address:
         return address

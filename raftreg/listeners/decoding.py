@@ -21,7 +21,7 @@ Decoded = TypeVar("Decoded")
 # Smaller bodies take less time than the rest of a request.
 _SMALL_BYTES = 16 * 1024
 # The pause before a caller's next large body, as a multiple of the time that its last body took to decode.
-_PAUSE = 4
+_PAUSE_FACTOR = 4
 # Large bodies decoded per loop iteration, over all callers. After an outage, all zones send their batches at once.
 BODIES_AT_ONCE = 4
 
@@ -42,22 +42,22 @@ class Decoding:
     """Schedules the decoding of large request bodies, so that no caller monopolizes the event loop."""
 
     def __init__(self) -> None:
-        self._places: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._turns = Turns(BODIES_AT_ONCE)
 
     async def decoded(self, caller: str, body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
         """Return `decode(body)`. A large body first waits for its turn. Errors of `decode` propagate."""
         if len(body) <= _SMALL_BYTES:
             return decode(body)
-        place = self._places.setdefault(caller, asyncio.Lock())
-        await place.acquire()
+        lock = self._locks.setdefault(caller, asyncio.Lock())
+        await lock.acquire()
         try:
             await self._turns.begin("all callers")
         except asyncio.CancelledError:
-            place.release()
+            lock.release()
             raise
         began = time.thread_time()
         try:
             return decode(body)
         finally:
-            asyncio.get_running_loop().call_later(_PAUSE * (time.thread_time() - began), place.release)
+            asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (time.thread_time() - began), lock.release)

@@ -11,7 +11,7 @@ import time
 # page triggers a collection, which takes up to 20 ms and finds nothing.
 _GROWTH_OBJECTS = 50_000
 # Collections of generation 0 per collection of generation 1. A full collection follows a growth of two million.
-_SEARCHES_BEFORE_OLDER = 3
+_YOUNG_COLLECTIONS = 3
 # Bytes of received data that trigger a full collection. Python counts objects, not their size, but the few objects of
 # an aborted upload or a format inspector form cycles that hold megabytes.
 TAKEN_MAX_BYTES = 256 << 20
@@ -29,7 +29,7 @@ def spare_long_lived() -> None:
     Call it once everything is loaded: these objects stay alive, and scanning them would take 0.1 s.
     """
     gc.freeze()
-    gc.set_threshold(_GROWTH_OBJECTS, _SEARCHES_BEFORE_OLDER)
+    gc.set_threshold(_GROWTH_OBJECTS, _YOUNG_COLLECTIONS)
 
 
 def collect_periodically(delay_s: float = _PERIOD_MIN_S) -> None:

@@ -68,7 +68,7 @@ class Intake(asyncio.Protocol):
         self._caller = caller
         self._on_input = on_input
         self._transport: asyncio.Transport | None = None
-        self._waiting = b""
+        self._unparsed = b""
         self._working: asyncio.Task[None] | None = None
         self._turn: asyncio.Future[None] | None = None
 
@@ -80,7 +80,7 @@ class Intake(asyncio.Protocol):
         garbage.note_taken(len(data))
         self._parsing.arrivals += 1
         self._on_input()
-        self._waiting += data
+        self._unparsed += data
         if self._working is not None or self._turn is not None:
             self._pause()
         elif (turn := self._parsing.inputs.queue(self._caller())) is None:
@@ -94,14 +94,14 @@ class Intake(asyncio.Protocol):
                 self._pause()
 
     def _begin(self) -> None:
-        if len(self._waiting) <= _REQUEST_BYTES:
-            data = self._waiting
-            self._waiting = b""
+        if len(self._unparsed) <= _REQUEST_BYTES:
+            data = self._unparsed
+            self._unparsed = b""
             self._protocol.data_received(data)
             malformed.forget_frames(self._protocol)
         elif not self._parsing.is_over(self._caller()):
             self._parse()
-        if self._waiting:
+        if self._unparsed:
             self._working = asyncio.get_running_loop().create_task(self._parse_rest())
             self._pause()
 
@@ -121,20 +121,20 @@ class Intake(asyncio.Protocol):
         """Parse the buffered input for about `_TURN_S` at most, and charge the time to the caller."""
         # Not `thread_time`: reading it invites the kernel to preempt the loop while it holds the GIL.
         clock = time.perf_counter
-        data = self._waiting
-        at = 0
+        data = self._unparsed
+        offset = 0
         piece = _PIECE_MIN_BYTES
         began = clock()
         used_s = 0.0
         if len(data) > _PIECE_MAX_BYTES and self._is_quick(data):
             piece = len(data)
-        while at < len(data) and used_s < _TURN_S:
-            self._protocol.data_received(data[at : at + piece])
-            at += piece
+        while offset < len(data) and used_s < _TURN_S:
+            self._protocol.data_received(data[offset : offset + piece])
+            offset += piece
             piece = min(4 * piece, _PIECE_MAX_BYTES)
             used_s = clock() - began
         malformed.forget_frames(self._protocol)
-        self._waiting = data[at:]
+        self._unparsed = data[offset:]
         self._parsing.add(self._caller(), used_s)
 
     def _is_quick(self, data: bytes) -> bool:
@@ -152,7 +152,7 @@ class Intake(asyncio.Protocol):
 
     async def _parse_rest(self) -> None:
         """Parse the remaining input over several loop iterations, then resume reading from the socket."""
-        while self._waiting:
+        while self._unparsed:
             await self._parsing.turns.begin(self._caller())
             self._parse()
         self._working = None
@@ -175,7 +175,7 @@ class Intake(asyncio.Protocol):
         self._protocol.eof_received()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._waiting = b""
+        self._unparsed = b""
         self._transport = None
         if self._turn is not None:
             self._turn.cancel()

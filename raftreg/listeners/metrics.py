@@ -74,10 +74,12 @@ def rendered(registry: CollectorRegistry, former_gauges: Collection[str]) -> byt
 
     The counters in `former_gauges` are also exported as gauges without `_total`, as an earlier release named them.
     """
-    found = list(registry.collect())
-    counters = [one for one in found if one.name in former_gauges]
-    found += [reading(one.name, f"Deprecated: use {one.name}_total.", one.samples[0].value) for one in counters]
-    return generate_latest(AtScrape(lambda: found))
+    metrics = list(registry.collect())
+    counters = [metric for metric in metrics if metric.name in former_gauges]
+    metrics += [
+        reading(metric.name, f"Deprecated: use {metric.name}_total.", metric.samples[0].value) for metric in counters
+    ]
+    return generate_latest(AtScrape(lambda: metrics))
 
 
 class RequestMetrics(Collector):
@@ -90,7 +92,7 @@ class RequestMetrics(Collector):
     def __init__(self, prefix: str, streams: Collection[str]) -> None:
         self._prefix = prefix
         self._streams = streams
-        self._answers: Tally[tuple[str, int]] = Tally()
+        self._responses: Tally[tuple[str, int]] = Tally()
         self._buckets: dict[str, list[int]] = {}
         self._sums_s: dict[str, float] = {}
 
@@ -98,7 +100,7 @@ class RequestMetrics(Collector):
         """Record one response. `route` is the method and the path's pattern, so that the number of series is
         bounded.
         """
-        self._answers[route, status] += 1
+        self._responses[route, status] += 1
         if route in self._streams:
             return
         if route not in self._buckets:
@@ -109,15 +111,15 @@ class RequestMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         text = "Responses by route and HTTP status."
-        answers = CounterMetricFamily(f"{self._prefix}_requests", text, labels=["route", "status"])
-        for (route, status), count in self._answers.items():
-            answers.add_metric([route, str(status)], count)
+        responses = CounterMetricFamily(f"{self._prefix}_requests", text, labels=["route", "status"])
+        for (route, status), count in self._responses.items():
+            responses.add_metric([route, str(status)], count)
         text = "Time until the response was ready, without transfers of image data and feeds."
         durations = HistogramMetricFamily(f"{self._prefix}_request_duration_seconds", text, labels=["route"])
         bounds = ["+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S]
         for route, counts in self._buckets.items():
             durations.add_metric([route], list(zip(bounds, accumulate(counts), strict=True)), self._sums_s[route])
-        yield from (answers, durations)
+        yield from (responses, durations)
 
 
 class ConnectionMetrics(Collector):

@@ -44,7 +44,9 @@ def _probe(probe: str, checks: Mapping[str, Check]) -> Handler:
     async def answer(request: web.Request) -> web.Response:
         excluded = set(request.query.getall("exclude", ()))
         names = [name for name in checks if name not in excluded]
-        reasons = dict(zip(names, await asyncio.gather(*(_in_time(checks[name]) for name in names)), strict=True))
+        reasons = dict(
+            zip(names, await asyncio.gather(*(_run_with_timeout(checks[name]) for name in names)), strict=True)
+        )
         has_failed = any(reasons.values())
         if not has_failed and "verbose" not in request.query:
             return web.Response(text="ok\n")
@@ -64,7 +66,7 @@ def _probe(probe: str, checks: Mapping[str, Check]) -> Handler:
     return answer
 
 
-async def _in_time(check: Check) -> str | None:
+async def _run_with_timeout(check: Check) -> str | None:
     try:
         async with asyncio.timeout(CHECK_MAX_S):
             return await check()

@@ -73,12 +73,12 @@ def request_id(request: web.BaseRequest) -> str:
 def _new_ids() -> list[str]:
     """Generate a batch of request IDs, each "req-" followed by a random UUID (version 4)."""
     text = bytearray(os.urandom(len(_FORM) * _IDS_AT_ONCE // 2).hex().encode())
-    for at, letter in enumerate(_FORM):
-        column = slice(at, None, len(_FORM))
-        if letter == ord("y"):
+    for position, character in enumerate(_FORM):
+        column = slice(position, None, len(_FORM))
+        if character == ord("y"):
             text[column] = text[column].translate(_VARIANTS)
-        elif letter != ord("x"):
-            text[column] = bytes([letter]) * _IDS_AT_ONCE
+        elif character != ord("x"):
+            text[column] = bytes([character]) * _IDS_AT_ONCE
     return text.decode().split()
 
 

@@ -47,8 +47,8 @@ class Turns:
         self._short = short
         self._alone_max = max(at_once, alone_max)
         self._holds = holds
-        self._last = ""  # the caller that had the last turn
-        self._run = 0  # the number of its consecutive turns
+        self._last_caller = ""  # the caller that had the last turn
+        self._streak = 0  # the number of its consecutive turns
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -69,23 +69,23 @@ class Turns:
         """
         begun = self._begun.get(caller)
         if begun is None:
-            self._go_on(caller)
+            self._schedule_release(caller)
             begun = self._begun[caller] = 0
         is_free = (begun < self._at_once or begun < self._allowed(caller)) and not self._waiting.get(caller)
         if is_free and not (self._holds and self._holds(caller)):
             self._begun[caller] = begun + 1
-            self._run = self._run + 1 if caller == self._last else 1
-            self._last = caller
+            self._streak = self._streak + 1 if caller == self._last_caller else 1
+            self._last_caller = caller
             return None
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(caller, deque()).append(turn)
         return turn
 
     def _allowed(self, caller: str) -> int:
-        runs = self._run // _RUN_TURNS if caller == self._last else 0
+        runs = self._streak // _RUN_TURNS if caller == self._last_caller else 0
         return min(self._alone_max, self._at_once * (1 + runs))
 
-    def _next(self, caller: str, since: float) -> None:
+    def _release(self, caller: str, since: float) -> None:
         """Release the caller's next queued tasks, at the start of a new loop iteration or `every_s` interval."""
         waiting = self._waiting.get(caller)
         if not waiting:
@@ -93,7 +93,7 @@ class Turns:
             del self._begun[caller]
             return
         if self._holds and self._holds(caller):
-            asyncio.get_running_loop().call_soon(self._next, caller, since)
+            asyncio.get_running_loop().call_soon(self._release, caller, since)
             return
         begun = 0
         spare = spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
@@ -104,13 +104,13 @@ class Turns:
                 turn.set_result(None)
                 begun += 1
         self._begun[caller] = begun
-        self._run = self._run + begun if caller == self._last else begun
-        self._last = caller
-        self._go_on(caller)
+        self._streak = self._streak + begun if caller == self._last_caller else begun
+        self._last_caller = caller
+        self._schedule_release(caller)
 
-    def _go_on(self, caller: str) -> None:
+    def _schedule_release(self, caller: str) -> None:
         loop = asyncio.get_running_loop()
         if self._every_s:
-            loop.call_later(self._every_s, self._next, caller, time.monotonic())
+            loop.call_later(self._every_s, self._release, caller, time.monotonic())
         else:
-            loop.call_soon(self._next, caller, time.monotonic())
+            loop.call_soon(self._release, caller, time.monotonic())

@@ -294,8 +294,8 @@ def test_an_address_whose_handshake_failed_stays_known_between_the_waves_of_a_fl
             await until(lambda: HOST in connections._failing)
             for remembered_s, failing in ((3600, [HOST]), (0, [])):
                 monkeypatch.setattr("raftreg.listeners.connections._FAILING_S", remembered_s)
-                connections._sweeping.cancel()
-                connections._sweep()
+                connections._idle_timer.cancel()
+                connections._close_idle()
                 assert [*connections._failing] == failing
 
     run(test())
@@ -332,7 +332,7 @@ def test_a_connection_that_is_cut_gives_its_descriptor_back_before_its_turn(
 ) -> None:
     async def test() -> None:
         async with listening(certificates.server_context(tls), connections_max=4) as (connections, listener, port):
-            connections._handshakes = connections._repeated = Turns(1, every_s=2 * WAIT_S)
+            connections._handshakes = connections._repeated_handshakes = Turns(1, every_s=2 * WAIT_S)
             clients = [await connect(port) for _ in range(20)]
             for _, writer in clients:
                 writer.write(b"no handshake")
@@ -346,7 +346,7 @@ def test_a_client_that_has_gone_leaves_no_wait_for_its_turn_and_no_cycle(
 ) -> None:
     async def test() -> None:
         async with listening() as (connections, _, port):
-            connections._of_strangers = Turns(1, every_s=WAIT_S)
+            connections._stranger_requests = Turns(1, every_s=WAIT_S)
             client = await connect(port, "hello")
             ((protocol, connection),) = connections._by_protocol.items()
             await connections.turn(protocol)

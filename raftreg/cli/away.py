@@ -1,4 +1,4 @@
-"""The zones that are away, for commands whose figures can't include what happens there."""
+"""Lists the unreachable zones, for commands whose output may be incomplete because of them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftreg.cli.connection import moment
 from raftreg.service.typed_values import counted
 from raftreg.state.schema import Zone
 
-# Thousands of zones may be away at once. `raftreg zone list` has all.
+# Limits for JSON and for text, since thousands of zones may be unreachable. `raftreg zone list` shows all.
 _LISTED_MAX = 100
 _PRINTED_MAX = 10
 
@@ -20,14 +20,14 @@ class AwayZone(TypedDict):
 
 
 class Away(TypedDict):
-    """How many zones are away, and the first of them. A retired zone is not away."""
+    """The number of unreachable zones, and a list of up to `_LISTED_MAX` of them. Retired zones don't count."""
 
     count: int
     zones: list[AwayZone]
 
 
 def away_of(zones: Mapping[str, Zone], first: Collection[str] = ()) -> Away:
-    """Those in `first` come first, then those that have been away longest."""
+    """Return the unreachable zones, longest outage first. Zones named in `first` precede all others."""
     away = [zone for zone in zones.values() if not zone["live"] and "retired" not in zone]
     away.sort(key=lambda zone: (zone["zone"] not in first, zone["since"]))
     return {"count": len(away), "zones": [{"zone": one["zone"], "since": one["since"]} for one in away[:_LISTED_MAX]]}

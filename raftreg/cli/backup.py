@@ -78,7 +78,7 @@ def _verify(arguments: argparse.Namespace) -> int:
 
 
 def verified(file: Path) -> tuple[Label, int, list[str]]:
-    """Read a backup; return its label, its number of rows, and the archive files that are not sound beside it."""
+    """Verify a backup; return its label, its number of rows, and the missing or corrupt archive files beside it."""
     with bar(f"reading {file}") as progress:
         label, rows = backup.verify(file, progress)
     if not label.archive_beside:
@@ -88,7 +88,7 @@ def verified(file: Path) -> tuple[Label, int, list[str]]:
 
 
 def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
-    """Describe the result of `verified`."""
+    """Return the message that describes a verified backup, with advice if archive files are missing (`lacking`)."""
     state = "lacks archive files, and has everything else" if lacking or label.archive_missing else "is complete"
     lines = [f"{file} {state}: {described(label)}, {rows} rows"]
     if lacking:

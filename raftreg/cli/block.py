@@ -1,6 +1,6 @@
-"""`raftreg block`: the ID blocks of gateways.
+"""`raftreg block`: lists and seals the ID blocks of gateways.
 
-There is no command to grant a block: only a gateway that asks for one itself uses it.
+There is no command to grant a block, since a gateway uses only blocks that it has requested itself.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 async def _page(client: Client, arguments: argparse.Namespace) -> BlockPage:
-    """Return a full page: with `gateway`, the registry's own pages may be short."""
+    """Fetch up to --limit ID blocks. That may take several requests, since pages filtered by gateway can be short."""
     blocks: list[Block] = []
     after = arguments.after
     while True:

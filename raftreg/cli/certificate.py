@@ -134,12 +134,12 @@ def _revoke(arguments: argparse.Namespace) -> int:
             "peer": role == "peer" and name in await registry.removed_voters(),
             "operator": name == OPERATOR,
             "client": name != OPERATOR and (directory / CLIENTS / name).is_dir(),
-            "observer": True,  # nothing keeps their names
+            "observer": True,  # the names of observers are not recorded anywhere
         }[role]
         try:
             fenced = (await registry.revoke(Revocation.make(authority, role, name)))["fenced"]
         except errors.CertificateRevoked as refusal:
-            # It was the certificate of this command, which was valid just now: the answer was cut off with it.
+            # This command may have revoked its own certificate, which closed the connection before the response.
             if f" {role} {name} " not in refusal.message:
                 raise
             fenced = False

@@ -90,7 +90,7 @@ def _wanted(arguments: argparse.Namespace) -> FeedFilter:
 
 
 def _resync(gone: errors.Gone) -> str:
-    """Return how to continue when changes are missing."""
+    """Return the error message for a cursor that is no longer valid, with instructions to resync."""
     cursor = gone.details.get("cursor")
     then = f", then follow with --after {cursor}" if cursor else ""
     return (
@@ -100,7 +100,7 @@ def _resync(gone: errors.Gone) -> str:
 
 
 class _Tail:
-    """The feed and the cursor up to which it was printed; None before the start."""
+    """Prints the changefeed, and tracks the `cursor` up to which it has printed. None starts at the latest change."""
 
     def __init__(self, cursor: str | None) -> None:
         self.cursor = cursor
@@ -125,7 +125,7 @@ class _Tail:
 
 
 class _Ended(BaseException):
-    """A signal arrived while the output was blocked."""
+    """Raised to stop `change tail` when a signal arrives before or during a wait for its output."""
 
 
 class _Output:
@@ -195,7 +195,9 @@ def _line(change: Changed | ImageGone) -> str:
 
 
 def _named(value: Any) -> str:
-    """Return the name of a zone or the range of a block; other values as they are."""
+    """Format a field of a change for printing: a zone as its name, an ID block as its range, other values as they
+    are.
+    """
     if isinstance(value, dict):
         return str(value["zone"] if "gateways" in value else f"{value['first']} to {value['last']}")
     return str(value)

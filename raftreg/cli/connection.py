@@ -1,4 +1,4 @@
-"""What all commands of `raftreg` share: adding commands, connection options, requests and output."""
+"""Shared code of the `raftreg` subcommands: argument parsing, connecting to the registry, and printing results."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ _OF_TAIL = ",\n4 the cursor of `change tail` is too old (read all images again)"
 _OF_SERVERS = ",\n5 a server is not safe"
 _OF_DISTRIBUTION = ",\n5 a base image has not reached every zone"
 Commands = Any
-"""What argparse's `add_subparsers` returns, which has no public type."""
+"""The type of the object that argparse's `add_subparsers` returns. argparse has no public name for it."""
 
 
 class WrongUsage(Exception):
-    """A wrong combination of options; the message has the remedy."""
+    """Invalid arguments or input of a command, which then exits with status 2. The message has the remedy."""
 
 
 def explained(examples: str) -> dict[str, Any]:
-    """Return the options of a parser whose help ends with examples and exit statuses."""
+    """Return the keyword arguments for an argparse parser whose help ends with `examples` and the exit statuses."""
     statuses = EXIT_STATUSES + (_OF_TAIL if "change tail" in examples else "")
     statuses += _OF_SERVERS if re.search("server (list|show)", examples) else ""
     statuses += _OF_DISTRIBUTION if "image distribution" in examples else ""
@@ -50,7 +50,7 @@ def explained(examples: str) -> dict[str, Any]:
 
 
 class _Verb(argparse.ArgumentParser):
-    """The parser of a verb. Its help has those of the noun's examples that use it."""
+    """The parser of a subcommand such as `image list`. Its help shows the parent command's examples that use it."""
 
     def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
         # An example may continue in lines that are indented further.
@@ -69,10 +69,10 @@ def add_command(
     examples: str | None = None,
     connected: bool = True,
 ) -> argparse.ArgumentParser:
-    """Add a command that calls `run`, or a verb of a noun, which needs no `examples`.
+    """Add a subcommand that calls `run`, and return its parser.
 
-    `connected` adds the options for a connection to the registry. The help begins with `help_text`, and a `description`
-    of one paragraph follows; a longer one stands alone.
+    A subcommand in a group (`add_noun`) needs no `examples`. `connected` adds the options for connecting to the
+    registry. A single-line `description` follows `help_text` in the command's help; a multi-line one replaces it.
     """
     if description is None or "\n" not in description:
         description = f"{help_text[0].upper()}{help_text[1:]}. {description or ''}".rstrip()
@@ -85,7 +85,10 @@ def add_command(
 
 
 def add_noun(commands: Commands, noun: str, help_text: str, examples: str) -> Commands:
-    """Add a noun, and return what `add_command` takes for its verbs. `examples` has lines for each verb."""
+    """Add a command group such as `image`, and return the object to which `add_command` adds its subcommands.
+
+    `examples` has lines for each subcommand.
+    """
     description = help_text[0].upper() + help_text[1:] + "."
     parser = commands.add_parser(noun, help=help_text, description=description, **explained(examples))
     return parser.add_subparsers(
@@ -116,7 +119,7 @@ UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def duration_s(text: str) -> int:
-    """Parse 90, 15m, 7d or "2 weeks", for argparse."""
+    """Parse a duration such as 90, 15m, 7d or "2 weeks" into seconds, for argparse."""
     try:
         return typed_values.duration_s(text)
     except ValueError as error:
@@ -154,7 +157,7 @@ def _named_config(arguments: argparse.Namespace) -> Path | None:
 
 
 def config_path(arguments: argparse.Namespace) -> Path:
-    """Return the path from DIR, --config or the environment variable. Raises ConfigError."""
+    """Return the configuration's path from DIR, --config or $RAFTREG_CONFIG. Raises ConfigError."""
     if (named := _named_config(arguments)) is not None:
         return named
     if CONFIG_VARIABLE in os.environ:
@@ -163,12 +166,12 @@ def config_path(arguments: argparse.Namespace) -> Path:
 
 
 def client(arguments: argparse.Namespace) -> Client:
-    """Return a client for --endpoint and --tls. The configuration has their defaults. Raises ConfigError."""
+    """Create a registry client from --endpoint and --tls, with defaults from the configuration. Raises ConfigError."""
     return Client.from_config(_named_config(arguments), endpoints=arguments.endpoint, tls=arguments.tls, adaptive=True)
 
 
 def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[Answer]]) -> Answer:
-    """Call `question` with a client, and return its result."""
+    """Run the coroutine function `question` with a new registry client in a new event loop, and return its result."""
 
     async def asking() -> Answer:
         async with client(arguments) as registry:
@@ -180,7 +183,7 @@ def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[An
 def print_json(value: Any) -> None:
     text = wire.to_json(value).decode()
     if (sys.stdout.encoding or "utf-8").lower() != "utf-8":
-        text = json.dumps(json.loads(text))  # with escapes instead of what that encoding lacks
+        text = json.dumps(json.loads(text))  # escapes the non-ASCII characters, which that encoding may lack
     sys.stdout.write(f"{text}\n")
 
 
@@ -203,17 +206,17 @@ def print_warnings(warnings: Iterable[str]) -> None:
 
 
 def quoted(text: str) -> str:
-    """Return a user's text as a word for the shell, or with escapes if it has control characters."""
+    """Quote a user-supplied string for display as one shell word, or escape it if it has unprintable characters."""
     return shlex.quote(text) if text.isprintable() else ascii(text)
 
 
 def more_line(option: str, following: int | str | None) -> str | None:
-    """Return the line that says how to get the next page, if there is one."""
+    """Return the hint that shows the option for the next page of a listing, or None on the last page."""
     return None if following is None else f"more: {option} {following}"
 
 
 def rows_table(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> Table:
-    """Return a table with these columns of all rows."""
+    """Build a table that shows the fields named in `columns` for each row."""
     table = Table(*(column.replace("_", " ") for column in columns))
     for row in rows:
         table.add_row(*(shown(row[column]) for column in columns))
@@ -229,11 +232,11 @@ def fields_table(row: Mapping[str, Any]) -> Table:
 
 
 def shown(value: Any) -> str:
-    """Return a value as the cell of a table."""
+    """Format a value for a table cell: None as empty, lists and dictionaries as JSON, and bytes as hexadecimal."""
     if value is None:
         return ""
     if isinstance(value, dict | list):
-        # With spaces, at which a long value continues in the next line.
+        # `json.dumps` adds spaces, at which the table can wrap a long value.
         return plain(json.dumps(json.loads(wire.to_json(value)), ensure_ascii=False))
     return value.hex() if isinstance(value, bytes) else plain(str(value))
 

@@ -1,4 +1,4 @@
-"""`raftreg console`: the console for a browser on this machine."""
+"""`raftreg console`: serves the web console to a browser on this machine."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ def _is_loopback(host: str) -> bool:
 
 
 def _token(file: Path | None) -> str:
-    """Return a new token, or that of the file. Raises WrongUsage for one that could be guessed."""
+    """Return the console's access token: the content of `file`, which is created if missing, or else a random token.
+
+    Raises WrongUsage if the file's token is malformed, or so short that it could be guessed.
+    """
     token = secrets.token_urlsafe(24)
     if file is None:
         return token

@@ -1,4 +1,4 @@
-"""`raftreg digest`: applied index and state digest of every peer."""
+"""`raftreg digest`: shows the applied index and state digest of every peer."""
 
 from __future__ import annotations
 

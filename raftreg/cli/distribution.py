@@ -1,4 +1,4 @@
-"""`raftreg image distribution`: which zones have the base images."""
+"""`raftreg image distribution`: shows which zones have the data of the base images."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ from raftreg.state.schema import DistributionReport, LackReason, SomeZones
 WAIT_S = 3600
 POLL_S = 1.0
 SETTLE_S = 3.0
-"""A result must last this long to end a wait: a gateway acknowledges a write before the registry has it."""
+"""How long a result must stay unchanged before --wait ends: a gateway acknowledges writes before the registry has
+them.
+"""
 _REMEDIES: Mapping[LackReason, str] = {
     "not_configured": "set it there, or choose other zones with --zone",
     "too_large": "raise that limit there, or choose other zones with --zone",
@@ -98,7 +100,7 @@ async def _read(client: Client, arguments: argparse.Namespace) -> DistributionRe
 
 async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionReport:
     started_at = changed_at = time.monotonic()
-    # Even the shortest wait for a name needs a heartbeat of its publisher.
+    # Even the shortest wait for a name needs a heartbeat from the image's home zone.
     deadline = started_at + max(arguments.wait, SETTLE_S if arguments.images else 0)
     previous = None
     noted = set[str]()
@@ -130,7 +132,10 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
 
 
 async def _require_publishers(client: Client, report: DistributionReport, waited_s: float) -> None:
-    """Make the report incomplete if a rename from before the wait may still be pending in a publishing zone."""
+    """Mark the report as incomplete if an image's home zone may have pending writes from before the wait began.
+
+    Such a write could be a rename that moves the requested name to another image.
+    """
     lags = report.get("publishers", {})
     if None in lags.values():
         # Only the leader has the heartbeats. The overview of any other peer has them for up to 500 zones.
@@ -146,7 +151,7 @@ async def _require_publishers(client: Client, report: DistributionReport, waited
 
 
 def _is_final(report: DistributionReport) -> bool:
-    """Whether there is nothing left to wait for."""
+    """Return whether --wait can end: the distribution is complete, or can't complete without an operator's action."""
     if report["absent"] or not report["images"]:
         return any(image["state"] == "ineligible" for image in report["absent"])
     return all(reason in LASTING for image in report["images"] for reason in image["lacking"])

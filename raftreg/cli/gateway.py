@@ -1,4 +1,4 @@
-"""`raftreg gateway add`: invites the machine of a new gateway. It needs the cluster's authority."""
+"""`raftreg gateway add`: creates the join token for a new gateway. It needs the cluster's CA key."""
 
 from __future__ import annotations
 
@@ -64,7 +64,10 @@ async def _invite(registry: Client, authority: certificates.Authority, name: str
 
 
 def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
-    """Raises InitError if the registry would refuse the gateway, and warns if its zone has one."""
+    """Check that a gateway with this name may join the zone, and warn if the zone already has a gateway.
+
+    Raises InitError if the name is used in another zone, or if the zone is retired.
+    """
     for other, row in zones.items():
         if other != zone and name in row["gateways"]:
             raise InitError(f"{name} is a gateway of zone {other}; choose another name")

@@ -1,4 +1,4 @@
-"""`raftreg image globalize`: have all zones list images that only some list."""
+"""`raftreg image globalize`: makes images that are listed only in some zones appear in the lists of all zones."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def _chosen(client: Client, arguments: argparse.Namespace) -> AsyncIterato
         for image in [await client.get_image(name) for name in arguments.images]:
             yield [image]
         return
-    await client.zone(arguments.zone)  # a misspelt one has no images
+    await client.zone(arguments.zone)  # raises for a misspelt zone, which would just match no images
     filters = {"listed_in": arguments.zone, "owner": arguments.owner, "visibility": arguments.visibility}
     while True:
         page = await client.list_images(**filters, limit=_BATCH_IMAGES)

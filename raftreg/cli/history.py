@@ -1,4 +1,4 @@
-"""`raftreg image history`: who created, shared, changed or deleted an image."""
+"""`raftreg image history`: shows who created, shared, changed or deleted an image."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _history(arguments: argparse.Namespace) -> int:
 
 
 def _lines(act: Act) -> list[str]:
-    """Return the act and, below it, each value on a line of its own: two IDs do not fit in 80 columns."""
+    """Format one entry of an image's history. Each detail gets its own line, since two IDs don't fit in 80 columns."""
     lines = [f"{moment(act['time'])}  {_SENTENCES.get(act['act'], act['act']).format(act['detail'] or '?')}"]
     values = {
         "user": act["user"],

@@ -1,4 +1,4 @@
-"""`raftreg id`: image numbers for use outside of the registry."""
+"""`raftreg id`: allocates unique, increasing IDs for use outside the registry."""
 
 from __future__ import annotations
 

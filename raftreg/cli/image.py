@@ -1,4 +1,4 @@
-"""`raftreg image`: metadata of images. Their data is uploaded and downloaded through the zones' gateways."""
+"""`raftreg image`: shows and changes the metadata of images. Their data go through the zones' gateways."""
 
 from __future__ import annotations
 
@@ -191,7 +191,9 @@ def _lost(arguments: argparse.Namespace) -> int:
 
 
 async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
-    """Return a full page: the registry's own pages may be short."""
+    """Fetch up to --limit images whose data are in no live zone. That may take several requests, as pages can be
+    short.
+    """
     images: list[Image] = []
     marker = arguments.marker
     filters = {"lost": True, "owner": arguments.owner, "sort": "created_at:asc"}
@@ -241,7 +243,7 @@ def _update(arguments: argparse.Namespace) -> int:
 
 
 async def _updated(client: Client, arguments: argparse.Namespace, wanted: dict[str, Any], unset: list[str]) -> Image:
-    """Change the image. Tags are replaced as a whole, so they are read first."""
+    """Update the image and return it. To change tags, the image is read first, since the API replaces them all."""
     base_version = arguments.base_version
     tags = bool(arguments.tag or arguments.remove_tag)
     if tags:
@@ -271,7 +273,7 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 
 def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return the core attributes in the options."""
+    """Return the image attributes that were given as command-line options."""
     values = {name: getattr(arguments, name) for name in (*_TEXTS, *_NUMBERS, "protected", "os_hidden")}
     return {name: value for name, value in values.items() if value is not None}
 

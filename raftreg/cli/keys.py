@@ -22,7 +22,7 @@ def add(verbs: Commands) -> None:
 
 
 def sections() -> list[Section]:
-    """All tables of the file."""
+    """Return the reference documentation of raftreg.toml, with one section for each TOML table."""
     top, *others = sections_of(PeerConfig)
     # `raftreg.config.load` supplies this default.
     entries = [replace(one, required=False, default='"."') if one.name == "data_dir" else one for one in top.entries]

@@ -1,4 +1,4 @@
-"""`raftreg leader`: leadership transfer."""
+"""`raftreg leader`: transfers leadership to another voter."""
 
 from __future__ import annotations
 

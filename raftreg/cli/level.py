@@ -57,7 +57,7 @@ def _raise(arguments: argparse.Namespace) -> int:
 
 
 def of_leader(answers: Answers) -> dict[str, Any] | None:
-    """Return the feature levels from the leader's status, or None if no leader answered."""
+    """Return the feature levels from the leader's status, or None if no leader responded."""
     for answer in answers.values():
         if not isinstance(answer, errors.RegistryError) and answer["role"] == "leader":
             level: dict[str, Any] = answer["level"]
@@ -66,14 +66,19 @@ def of_leader(answers: Answers) -> dict[str, Any] | None:
 
 
 def held_back_by(levels: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the members that don't support the voters' highest level, or are away; none if it is in force."""
+    """Return the peers and gateways that prevent raising the feature level to the highest that a voter supports.
+
+    They support only a lower level, or have not reported theirs. The list is empty if that level is already in force.
+    """
     if levels["highest"] <= levels["in_force"]:
         return []
     return [member for member in levels["members"] if (member["level"] or 0) < levels["highest"]]
 
 
 def next_step(levels: dict[str, Any]) -> list[str]:
-    """Return a line on how to raise the level, if a higher one is possible."""
+    """Return a line that explains how to raise the feature level or what prevents that; [] if there is no higher
+    level.
+    """
     missing = held_back_by(levels)
     if missing:
         names = ", ".join(f"{member['kind']} {member['name']}" for member in missing)

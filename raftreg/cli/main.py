@@ -119,7 +119,7 @@ def _refused(error: errors.RegistryError, *, takes_key: bool) -> int:
 
 
 def parser(chosen: str | None = None) -> argparse.ArgumentParser:
-    """Return the parser of all commands, or of the `chosen` one only: importing all modules would delay it."""
+    """Build the argument parser. If `chosen` names a command, only its module is imported, for a faster start."""
     top = argparse.ArgumentParser(
         prog="raftreg",
         description="A Raft-replicated registry of images and monotonic IDs for OpenStack clouds.",

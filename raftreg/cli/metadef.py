@@ -1,4 +1,4 @@
-"""`raftreg metadef`: metadata definitions, which tell clients what properties images and flavors can have."""
+"""`raftreg metadef`: manages metadata definitions, which describe the properties that images and flavors can have."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _EXAMPLES = """\
 """
 _COLUMNS = ("namespace", "visibility", "properties", "objects", "tags")
 _READ_ONLY = ("self", "schema", "created_at", "updated_at")
-"""What answers of the Images API add, so that a saved answer can be loaded."""
+"""The fields that the Images API adds to its responses. `load` ignores them, so that a saved response can be loaded."""
 
 
 def add(commands: Commands) -> None:
@@ -94,7 +94,7 @@ def _load(arguments: argparse.Namespace) -> int:
 
 
 async def _loaded(client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool) -> dict[str, str]:
-    """Write the definitions; return what happened to each namespace."""
+    """Store the definitions in the registry; return "created", "replaced", "unchanged" or "kept" for each namespace."""
     known = await client.metadefs()
     done = {}
     for name, definition in definitions.items():
@@ -140,7 +140,7 @@ def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
 
 
 def _parsed(document: Any) -> tuple[str, dict[str, Any]]:
-    """Return name and definition of a file. Raises Invalid."""
+    """Validate the JSON document of a metadata definition; return its namespace and definition. Raises Invalid."""
     if not isinstance(document, dict):
         raise Invalid("it must be a JSON object")
     definition = {"visibility": "public", **_written(document)}
@@ -154,7 +154,7 @@ def _parsed(document: Any) -> tuple[str, dict[str, Any]]:
 
 
 def _written(value: Any) -> Any:
-    """Return what the author of a file wrote, without empty fields."""
+    """Return a dictionary without its read-only and null fields. Any other value is returned unchanged."""
     if not isinstance(value, dict):
         return value
     return {name: item for name, item in value.items() if name not in _READ_ONLY and item is not None}

@@ -1,4 +1,4 @@
-"""What `raftreg recover` and `raftreg restore` share: a peer begins a new epoch, and others join it."""
+"""The steps shared by `raftreg recover` and `raftreg restore`: one peer begins a new epoch, and others join it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedPeer]) -> None:
-    """Raise InitError for wrong options."""
+    """Validate the options --id-floor and --peer for the peer `first`, which gets the state. Raises InitError."""
     if arguments.id_floor is not None and arguments.id_floor < 1:
         raise InitError("--id-floor is an image number: 1 or more")
     if peers and first.settings.declared:
@@ -55,10 +55,10 @@ def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedP
 def announce(
     arguments: argparse.Namespace, peers: Sequence[Configured], cluster_id: str, stored: int, next_id: int
 ) -> int:
-    """Return the epoch that follows a state of epoch `stored`, and print what it means for IDs. Raises InitError."""
+    """Choose and return the new epoch after epoch `stored`, and print where IDs will continue. Raises InitError."""
     noted = max(last_epoch.read(configured.settings.data_dir, cluster_id) for configured in peers)
     epoch = recovery.new_epoch(stored, next_id, arguments.epoch, noted)
-    recovery.begin_epoch_entry(epoch, arguments.id_floor, now_us())  # refuses bad values before the question
+    recovery.begin_epoch_entry(epoch, arguments.id_floor, now_us())  # validates before the confirmation prompt
     _announce_ids(epoch, next_id, arguments.id_floor)
     print(
         f"  the new epoch is {epoch}. If an earlier restore or recovery began epoch {epoch} or higher, add --epoch "
@@ -87,7 +87,7 @@ def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
 
 
 def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
-    """Ask for the cluster's ID, unless there is --yes. Raises InitError."""
+    """Have the user confirm the data loss by typing the cluster's ID, unless --yes is given. Raises InitError."""
     if arguments.yes:
         return
     if not sys.stdin.isatty():
@@ -97,7 +97,7 @@ def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
 
 
 def resumed(arguments: argparse.Namespace, found: StoredPeer) -> Identity:
-    """Go on with a recovery that was interrupted after its first step, or is repeated with another --id-floor."""
+    """Resume a recovery whose first peer is already in the new epoch: apply any --id-floor, and return its identity."""
     print(f"{found.identity.peer} was recovered already, and has not been started since")
     if arguments.id_floor is not None:
         recovery.renumber(found, arguments.id_floor, now_us())

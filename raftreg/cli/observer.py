@@ -72,7 +72,7 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, str]]:
-    """Return `raft` and `api` of the voters of the running registry; none if it doesn't run yet."""
+    """Return the `raft` and `api` addresses of the running registry's voters by name, or {} if it can't be queried."""
     files = operator_files(directory)
 
     async def ask() -> dict[str, dict[str, str]]:
@@ -99,7 +99,7 @@ def _voter_beside(directory: Path) -> PeerConfig | None:
 
 
 def _is_made(directory: Path, planned: PlannedObserver, raft_peers: dict[str, str]) -> bool:
-    """Whether this command was interrupted after its last step: the observer is complete, and was never started."""
+    """Return whether an earlier run has already created this observer completely, and it has never been started."""
     if not (directory / config.FILE_NAME).is_file():
         return False
     one = stored_peer.configured(directory)

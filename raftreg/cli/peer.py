@@ -1,4 +1,4 @@
-"""`raftreg peer`: shows the voters, and changes them; `raftreg.cli.voters` has the verbs for a running registry."""
+"""`raftreg peer`: lists the voters, and changes them offline. `raftreg.cli.voters` has the online changes."""
 
 from __future__ import annotations
 
@@ -85,7 +85,10 @@ def add(commands: Commands) -> None:
 
 
 class _FormerReplace(argparse.Action):
-    """An option of `peer rewrite`, which release 32406e3 called `peer replace`. It selects that command."""
+    """An argparse action that runs `peer rewrite` when one of its options is given to `peer replace`.
+
+    Release 32406e3 had that command under the name `peer replace`.
+    """
 
     def __call__(self, parser: argparse.ArgumentParser, found: Any, value: Any, _flag: str | None = None) -> None:
         setattr(found, self.dest, {"peer": [*found.peer, value], "after": value, "offline": True}[self.dest])
@@ -123,7 +126,10 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _running_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return a row for each voter. `connected` and `match` are from the leader, or from another peer without one."""
+    """Query the running peers, and return a row of `peer list` for each.
+
+    `connected` and `match` are as the leader reports them, or another peer if no leader responds.
+    """
     voters, answers = ask(arguments, ask_members)
     statuses = {answer["name"]: answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)}
     api = {answer["name"]: url for url, answer in answers.items() if not isinstance(answer, errors.RegistryError)}
@@ -216,7 +222,7 @@ def _rewrite(arguments: argparse.Namespace) -> int:
 
 
 def report(change: Change, made: list[str], *, is_recovery: bool = False) -> list[str]:
-    """Return what was done, and what to run on other machines."""
+    """Return the lines that describe an offline change of the voters, and the commands to run on other machines."""
     if change.origin is None:
         lines = [f"the voters are still {', '.join(change.names)}; their addresses were changed in {change.directory}"]
     else:
@@ -246,7 +252,10 @@ def report(change: Change, made: list[str], *, is_recovery: bool = False) -> lis
 
 
 def _after_recovery(change: Change, others: list[str]) -> list[str]:
-    """The other voters of a new epoch usually have their directories, and each can start as soon as it is done."""
+    """Return the instructions for bringing the voters on other machines into the new epoch after a recovery.
+
+    These voters usually still have their directories, and each can start as soon as it is rewritten.
+    """
     lines = ["  start each peer as soon as it is done: systemctl start raftreg@NAME, or raftreg serve DIR"]
     for name in others:
         command = _command(change, f"DIR-OF-{name}")

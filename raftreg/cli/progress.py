@@ -10,7 +10,7 @@ from rich.progress import BarColumn, Progress, ProgressColumn, TaskProgressColum
 
 
 def bars(*columns: ProgressColumn) -> Progress:
-    """Return several bars, for a `with` statement. Other output is still possible."""
+    """Return a context manager that displays several progress bars on stderr, and still allows other output."""
     console = Console(stderr=True)
     title = TextColumn("{task.description}", markup=False)
     return Progress(title, BarColumn(), *columns, console=console, transient=True, disable=not console.is_terminal)
@@ -18,7 +18,7 @@ def bars(*columns: ProgressColumn) -> Progress:
 
 @contextlib.contextmanager
 def bar(title: str) -> Iterator[Callable[[int, int], None]]:
-    """Show one bar. It yields a function to call with the work done and the total."""
+    """Show a progress bar during the block, and yield a function that updates it with the work done and the total."""
     with bars(TaskProgressColumn(), TimeRemainingColumn()) as progress:
         task = progress.add_task(title, total=None)
         yield lambda done, total: progress.update(task, completed=done, total=max(1, total))

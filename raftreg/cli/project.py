@@ -1,4 +1,4 @@
-"""`raftreg project`: what projects own, and their quotas."""
+"""`raftreg project`: shows the usage of projects, and sets their quotas."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
 
 
 async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
-    """Raises NotFound for a zone that is not registered."""
+    """Return the number and size of each project's images with data in a zone. Raises NotFound for an unknown zone."""
     await client.zone(zone)
     images: Counter[str | None] = Counter()
     sizes: Counter[str | None] = Counter()
@@ -150,7 +150,10 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 async def _named(client: Client, typed: str, *, exact: bool = False) -> Project:
-    """Return the project with this ID. Spaces, capitals and dashes count only if the registry knows it so."""
+    """Return the project whose ID the user has typed.
+
+    Spaces, capitals and dashes in the ID are normalized, unless `exact` is set or the registry knows the ID as typed.
+    """
     project = await client.project(typed)
     is_known = project["images"] or project["images_max"] is not None or project["bytes_max"] is not None
     meant = project_id(typed) or typed
@@ -181,7 +184,10 @@ def _amount(what: str, number: int | None) -> str:
 
 
 async def _changed(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
-    """Set the quota. The API replaces both limits, so the project is read first."""
+    """Set a project's quota, unless --dry-run is given, and return the old and new limits with any warnings.
+
+    The API replaces both limits, so the project is read first.
+    """
     before = await _named(client, arguments.project, exact=arguments.exact)
     name = before["project"]
     images_max = _chosen(arguments.images, before["images_max"])
@@ -199,7 +205,7 @@ async def _changed(client: Client, arguments: argparse.Namespace) -> dict[str, A
 
 
 async def _advice(client: Client, typed: str) -> str:
-    """Return the end of the sentence about a project without images."""
+    """Return a hint, such as "Did you mean ...?", to append to the warning that a project owns no image."""
     if keystone_form(typed) is None:
         for name in dict.fromkeys((typed, typed.lower())):
             image = await first_image(client, Option("--property", PROJECT_NAME, name))

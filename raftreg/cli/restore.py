@@ -92,7 +92,7 @@ def _check_directories(first: Configured, others: Sequence[Configured]) -> None:
 def _first(
     arguments: argparse.Namespace, first: Configured, others: Sequence[Configured], file: Path, voters: Sequence[str]
 ) -> Identity:
-    """Create the first peer's store from the backup, unless that was done already."""
+    """Create the first peer's database from the backup, unless an earlier run has done so; return its identity."""
     if first.has_store:
         found = stored_peer.read(first)
         if recovery.is_begun(found, voters) and not stored_peer.in_use(first.settings.data_dir):

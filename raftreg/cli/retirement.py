@@ -1,4 +1,4 @@
-"""`raftreg zone retire`: ends a zone for good."""
+"""`raftreg zone retire`: retires a zone permanently, and reports the effects on images, servers and rules."""
 
 from __future__ import annotations
 
@@ -40,13 +40,16 @@ It needs feature level 2 (`raftreg level raise`).
 
 
 class Report(TypedDict):
-    """The output. The counts are those of this run; `lost` also has the images of earlier, interrupted runs.
+    """The result of `raftreg zone retire`, as --json prints it.
 
-    `servers` are the zone's, None below feature level 5; `exposed` are those of other zones whose only copy it had.
-    `rules` says by name what becomes of a rule. `listed`: some images have this zone among those that list them.
-    `unregistered` counts, by zone, the images that it holds and the registry lacks; None: not known yet.
-    `held_by` has, by UUID of a `lost` base image, the first other zones that report holding it; None below level 6.
-    `unreachable` are those of them that count by their last report.
+    - The counts cover only this run; `lost` also has the images of earlier, interrupted runs.
+    - `servers`: the zone's servers; None below feature level 5.
+    - `exposed`: the number of other zones' servers whose only copy was in this zone.
+    - `rules`: the effect on each affected replication rule, by name.
+    - `listed`: whether any image names this zone in its `listed_in`.
+    - `unregistered`: by zone, the number of images that it holds and the registry lacks; None if not known yet.
+    - `held_by`: by UUID of a `lost` base image, the first other zones that report holding it; None below level 6.
+    - `unreachable`: the zones in `held_by` that are unreachable, and are counted by their last report.
     """
 
     zone: str
@@ -108,7 +111,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         "held_by": None,
         "unreachable": [],
     }
-    with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
+    with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from a registry of an older release
         zones, rules = await client.zones(), (await client.rules())["rules"]
         ended = {name, *(other for other, row in zones.items() if "retired" in row)}
         effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
@@ -116,7 +119,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         report["listed"] = bool((await client.list_images(listed_in=name, limit=1))["images"])
         report["exposed"] = (await client.servers(only_in=name, limit=1))["sums"]["servers"]
     if not arguments.dry_run and "retired" not in zone:
-        # Before the report, so that the zone can't add images that it lacks.
+        # Retire first, so that the zone can't add images that the report would miss.
         zone = await client.retire_zone(name, new_home, force=arguments.force)
     if arguments.dry_run:
         report["unregistered"] = await unregistered.counts(client, name) or {}
@@ -141,7 +144,10 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
 
 
 def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
-    """Return what the retirement means for a rule. `ended` are the zones that are retired then."""
+    """Describe how retiring `zone` affects a replication rule, or return None if it doesn't.
+
+    `ended` are all retired zones, including this one.
+    """
     sources = rule.get("from_zones")
     targets = rule.get("to_zones", ())
     if sources and zone in sources and ended.issuperset(sources):
@@ -158,7 +164,7 @@ def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None
 
 
 async def _fill(client: Client, report: Report) -> int:
-    """Add all parts of the registry's report; return how many there were."""
+    """Add all pages of the registry's retirement preview to `report`, and return the number of pages."""
     first: int | None = 1
     parts = 0
     with bar("reading the images"):

@@ -1,4 +1,4 @@
-"""`raftreg rule`: which images also live in other zones, and whether they do."""
+"""`raftreg rule`: manages the rules that replicate images to other zones, and shows which copies are missing."""
 
 from __future__ import annotations
 
@@ -128,7 +128,11 @@ def add(commands: Commands) -> None:
 
 
 def _delay_s(text: str) -> int:
-    """Backup tools take `--keep 7` for seven backups. Seven seconds would protect none."""
+    """Parse the retention period of --keep into seconds, for argparse.
+
+    Any value but 0 needs a unit: other backup tools read `--keep 7` as seven backups, and seven seconds protect
+    nothing.
+    """
     if (seconds := duration_s(text)) and not any(map(str.isalpha, text)):
         raise argparse.ArgumentTypeError(f"add a unit: {seconds}d for days, or h, m or s")
     if seconds > KEEP_S_MAX:
@@ -235,7 +239,10 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
-    """Return the registry's report with the zones that are away; those that the rules name, or `only` one, first."""
+    """Return the registry's report on replication rules, extended with the unreachable zones.
+
+    Zones that a rule names are listed first; with `only`, just the zones of that rule.
+    """
     report = await client.rules()
     zones = await client.zones()
     retired = {name for name, zone in zones.items() if "retired" in zone}

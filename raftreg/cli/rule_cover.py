@@ -1,7 +1,7 @@
-"""Counts the images and servers that a change of a rule concerns.
+"""Counts the images and servers that a change of a replication rule affects.
 
-The command reads all images in pages and asks the state machine's own `covers`. So the counts are those that the
-registry will have, no peer is held up, and a registry of an earlier release can answer.
+The command reads all images in pages, and applies the state machine's own `covers` to them. So the counts match the
+registry's, no peer is blocked, and it works with a registry of an earlier release.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _GROUPS = ("covers", "covered_before", "leaves", "leaves_without_rule")
 
 
 class Count(TypedDict):
-    """Images, and the servers of which some of them are backups or snapshots."""
+    """A number of images, and the number of distinct servers that have backups or snapshots among them."""
 
     images: int
     servers: int
@@ -36,17 +36,18 @@ def in_words(count: Count) -> str:
 async def count_cover(
     client: Client, old: Rule | None, new: Rule | None, others: list[Rule], see: Callable[[Image, bool], None] | None
 ) -> dict[str, Count]:
-    """Return what the new rule `covers`, what the old one `covered_before`, what `leaves` the rule, and what of that
-    none of the `others` covers: `leaves_without_rule`.
+    """Count the images and servers that are affected when the rule `old` is replaced by `new`.
 
-    `see` gets each image that rules apply to, and whether the new one covers it.
+    The result's keys are `covers` (covered by the new rule), `covered_before` (by the old rule), `leaves` (only by the
+    old rule), and `leaves_without_rule` (only by the old rule, and by none of the `others`). `see` is called with each
+    active or deactivated image, and whether the new rule covers it.
     """
     images: Counter[str] = Counter()
 
     def servers_in(page: Iterable[Image]) -> Iterator[tuple[int, str]]:
         for image in (one for one in page if one["status"] in ("active", "deactivated")):
             origin = recovery_points.origin(image)
-            server = recovery_points.server_of({"replication": {}, **image})  # as under a rule
+            server = recovery_points.server_of({"replication": {}, **image})  # as if a rule covered the image
             is_covered = new is not None and covers(new, image, origin)
             was_covered = old is not None and covers(old, image, origin)
             leaves = was_covered and not is_covered

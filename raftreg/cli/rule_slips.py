@@ -1,4 +1,4 @@
-"""Finds the selectors of a rule that match no image, and what may have been meant."""
+"""Finds the options of a replication rule that match no image, and suggests what the user may have meant."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftreg.state.schema import Image, Rule
 
 PROJECT_NAME = "owner_project_name"
 """The property in which Nova names the project of a server."""
-# What is remembered of the images, for suggestions. Values that the rule names, in any capitals, always are.
+# Limits on the values collected for suggestions. Values that the rule names are always kept, ignoring case.
 _NAMES_MAX = 300
 _VALUES_MAX = 300
 _PROJECTS_MAX = 20_000
@@ -41,13 +41,16 @@ def _bare(text: str) -> str:
 
 
 class Slips:
-    """Show it all images with `see`, then ask for its `warnings`. Its memory is bounded."""
+    """Detects likely mistakes in a replication rule by comparing its options with the images, in bounded memory.
+
+    Pass every image to `see`, then call `warnings`.
+    """
 
     def __init__(self, rule: Rule) -> None:
         self._rule = rule
         self._unmatched = set(selectors(rule))
         self._words = {_bare(word) for _, *texts in self._unmatched for text in texts for word in _words_in(text)}
-        # By flag and name, the values that images have. Those of project names lead to an ID.
+        # The values seen in images, by flag and property name. Each maps to a project ID, which resolves project names.
         self._known: dict[tuple[str, str], dict[str, str | None]] = {}
         self._relaxed = dict(_relaxed(rule))
         self._remedies: list[str] = []
@@ -113,7 +116,7 @@ class Slips:
         return f"It would cover some without {listed(self._remedies, 'or')}"
 
     def _advice(self, option: Option) -> str:
-        """Return the end of the sentence about a selector that matches nothing."""
+        """Return a hint, such as "Did you mean ...?", to append to the warning that an option matches no image."""
         flag, name, value = option
         word = _bare(value)
         key = _bare(name)
@@ -150,7 +153,10 @@ class Slips:
         return f"{Option('--project', '', project)} ({quoted(name)})"
 
     def _nearest(self, option: Option) -> Option | str | None:
-        """Prefer the same value at a similar place, then at any place, then a similar value."""
+        """Return the option that the user most likely meant instead of `option`, or None.
+
+        It prefers the same value under a similar property name, then under any flag or name, then a similar value.
+        """
         flag = option.flag
         name = _bare(option.name)
         word = _bare(option.value)
@@ -172,7 +178,10 @@ class Slips:
 
 
 def project_of(image: Image) -> str | None:
-    """Return the project of the image's server. An administrator's backup has another owner."""
+    """Return the project of the server that an image was made from, or else the image's owner.
+
+    The two differ for a backup that an administrator has made.
+    """
     return image["properties"].get("owner_id") or image["owner"]
 
 
@@ -181,7 +190,7 @@ def _words_in(text: str) -> list[str]:
 
 
 def _facts(image: Image, origin: str | None) -> Iterator[tuple[str, str, str]]:
-    """Yield each selector that matches the image, as the fields of an `Option`. Attributes have no flag."""
+    """Yield (flag, name, value) for each rule option that would match the image. Attributes get an empty flag."""
     fields: dict[str, Any] = cast("dict[str, Any]", image)
     for flag, value in (("--from", origin), ("--from", image["home_zone"]), ("--project", image["owner"])):
         if value is not None:
@@ -196,7 +205,7 @@ def _without(rule: Rule, *fields: str) -> Rule:
 
 
 def _relaxed(rule: Rule) -> Iterator[tuple[str, Rule]]:
-    """Yield the rule with one condition less, each time with that condition."""
+    """Yield variants of the rule that each drop one condition, or use --to as --from, with a label for the change."""
     if "to_zones" in rule:
         yield _SWAPPED, _without(rule, "to_zones") | {"from_zones": rule["to_zones"]}
     for field, flag in (("from_zones", "--from"), ("projects", "--project")):

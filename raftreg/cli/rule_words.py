@@ -1,4 +1,4 @@
-"""A replication rule in words, and as the options that make it."""
+"""Formats a replication rule as English sentences, or as the options of `rule set` that create it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def as_options(rule: Rule) -> str:
 
 
 def in_words(rule: Rule) -> str:
-    """Return the rule as sentences."""
+    """Describe a replication rule in English sentences."""
     images = ["Images" if selectors(rule) else "All images"]
     if "from_zones" in rule:
         images.append(f"from zone {listed(rule['from_zones'], 'or')}")
@@ -62,7 +62,10 @@ def in_words(rule: Rule) -> str:
 
 
 def changes(old: Rule, new: Rule) -> list[str]:
-    """Return a sentence for each change that means less protection or another place, apart from the selection."""
+    """Return a sentence for each way in which the new rule shortens retention, makes fewer copies or changes the store.
+
+    Changes in which images the rule covers are not described.
+    """
     found = []
     before_s = old.get("keep_s", 0)
     after_s = new.get("keep_s", 0)

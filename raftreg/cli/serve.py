@@ -33,7 +33,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         raise WrongUsage(_wrong_role(settings))
     logs.set_up(logs.chosen(settings.log, arguments), settings.name)
     mistakes.log(*warnings)
-    # The help of all commands needs this module, but not the event loop and consensus.
+    # Imported late: `raftreg --help` loads this module, and should not load the event loop and Raft.
     from raftreg.main import run
 
     return run(settings)

@@ -1,4 +1,4 @@
-"""`raftreg server`: which servers come back if their zone burns, and from when."""
+"""`raftreg server`: shows which servers can be restored if their zone is lost, and from which recovery point."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def _server_id(text: str) -> str:
 
 
 def _project_id(text: str) -> str:
-    """An ID with dashes may be real."""
+    """Normalize a project ID, for argparse. An ID with dashes is only stripped, since the dashes may be part of it."""
     if "," in text:
         raise argparse.ArgumentTypeError("name one project")
     return text.strip() if "-" in text else project_id(text)
@@ -145,7 +145,7 @@ def _age_s(text: str) -> int:
 
 
 async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPage:
-    """Return the first servers that match the filters of `Client.servers`, or all, as one page."""
+    """Fetch up to `limit` servers (None: all) that match the filters of `Client.servers`, merged into one page."""
     if any(zone != zone.lower() for zone in filters.get("zones", ())):
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
@@ -188,7 +188,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
-    """Return why the exit status is not 0."""
+    """Return why `server list` must exit with status AT_RISK, or None. `accepted` are the states that count as safe."""
     risks = [_risk_of_servers(sums, max_age_s, accepted)]
     runs = {zone: own.get("last_run_s") or 0 for zone, own in sums["zones"].items()}
     if max_age_s is not None and (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
@@ -212,7 +212,7 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
 
 
 def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
-    """Return the sums in one line. A registry of release 0.3.0 reports neither exempt servers nor runs."""
+    """Format the totals of a server report as one line. A 0.3.0 registry omits exempt servers and backup runs."""
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
     parts = [f"{counted(sums['servers'], 'server')}{states and ': '}{states}"]
     if sums["without_copy"]:
@@ -227,14 +227,14 @@ def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
 
 
 def age(seconds: int) -> str:
-    """Return a time in its two largest units."""
+    """Format a duration with at most its two largest units, such as "2d3h"."""
     parts = (seconds // 86_400, "d"), (seconds // 3600 % 24, "h"), (seconds // 60 % 60, "m"), (seconds % 60, "s")
     first = next((place for place, (number, _) in enumerate(parts) if number), 3)
     return "".join(f"{number}{unit}" for number, unit in parts[first : first + 2] if number) or "0s"
 
 
 def servers_table(servers: Iterable[ServerReport]) -> Table:
-    """It has two columns, so that it is never split, and `grep` finds all of a server in one line."""
+    """Build the table of servers. It has only two columns, so that it is never split and `grep` finds whole entries."""
     rows = []
     for one in servers:
         first = f"{one['state']:13} {'-' if one['age_s'] is None else age(one['age_s']):7} {one['server']}"
@@ -255,7 +255,7 @@ def _is_same(newest: ServerBackup | None, copy: ServerBackup | None) -> bool:
 
 
 def is_current(server: ServerReport) -> bool:
-    """Whether it comes back from its newest backup."""
+    """Return whether the server can be restored in another zone from its newest backup."""
     return server["restorable"] and _is_same(server["newest"], server["copy"])
 
 
@@ -266,7 +266,9 @@ def _named(backup: ServerBackup | None) -> str:
 
 
 def _scrubbed(server: ServerReport) -> str:
-    """A registry of release 0.3.0 doesn't report it."""
+    """Describe when each data store with the server's copy was last scrubbed; "" if unknown, as with a 0.3.0
+    registry.
+    """
     return ", ".join(
         f"store {scrub['store']} in {scrub['zone']} "
         + ("never verified" if scrub["verified_at"] is None else f"verified {moment(scrub['verified_at'])}")
@@ -280,7 +282,9 @@ def _drilled(drill: ServerDrill) -> str:
 
 
 async def _found(client: Client, text: str, project: str | None) -> list[ServerReport]:
-    """Return the servers with this ID, else those with this name. Names have no index, so that reads the report."""
+    """Return the servers whose ID, or else name, is `text`. A search by name reads all servers, as there is no
+    index.
+    """
     try:
         return await client.server(_server_id(text), project=project)
     except errors.NotFound:

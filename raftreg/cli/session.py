@@ -1,4 +1,4 @@
-"""`raftreg session`: the sessions in which gateways send their writes."""
+"""`raftreg session`: shows the sessions in which gateways send their writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`raftreg status`: the state of all peers."""
+"""`raftreg status`: shows the state of all peers, and the unreachable zones."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def _status(arguments: argparse.Namespace) -> int:
     has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
         of_all = {"zones_away": away, "recent_backup": has_backup}
-        # Programs take each key of the document for a peer.
+        # Repeat these fields in each peer's entry, since programs read every top-level key as a peer.
         print_json({url: one.to_wire() if _failed(one) else one | of_all for url, one in answers.items()})
     else:
         print_table(_table(answers))
@@ -80,7 +80,7 @@ def _status(arguments: argparse.Namespace) -> int:
 
 
 async def _of_cloud(registry: Client) -> tuple[dict[str, Any], Away | None]:
-    """Return the status of all peers, and the zones that are away. Without a leader, no peer knows those."""
+    """Return the status of all peers, and the unreachable zones. The zones are None without a leader or on an error."""
     answers = await _of_members(registry)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return answers, None
@@ -92,7 +92,7 @@ async def _of_cloud(registry: Client) -> tuple[dict[str, Any], Away | None]:
 
 
 async def ask_members(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the voters and learners by name, empty if no peer answers; and the status of all peers by URL."""
+    """Return the voters and learners by name (empty if unavailable), and each peer's status or error by URL."""
     answers = await registry.peer_status()
     if all(map(_failed, answers.values())):
         return {}, answers
@@ -105,7 +105,7 @@ async def ask_members(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]
 
 
 def role_of(status: Mapping[str, Any]) -> str:
-    """Return what a peer is now. A learner receives the log as an observer does, and becomes a voter."""
+    """Return the role to display for a peer: "learner" while it waits to become a voter, or else its reported role."""
     return "learner" if status["name"] in status["voters"]["learners"] else str(status["role"])
 
 
@@ -114,7 +114,10 @@ def no_vote_yet(name: str) -> str:
 
 
 async def _of_members(registry: Client) -> dict[str, Any]:
-    """The status of all peers by URL, or by name if one is away. The configuration may name some that have left."""
+    """Return each peer's status by URL, or its error by name (if known) when the peer is unreachable.
+
+    Errors are dropped if all current voters and learners respond, since the configuration may list removed peers.
+    """
     members, answers = await ask_members(registry)
     if not members:
         return answers
@@ -144,7 +147,7 @@ def _table(answers: dict[str, Any]) -> Table:
 
 
 def _observer_rows(answers: dict[str, Any]) -> list[list[str]]:
-    """Return a row for each observer that only the leader knows."""
+    """Return a table row for each observer that the leader reports, but whose own status is missing."""
     answering = [answer for answer in answers.values() if not _failed(answer)]
     shown = {answer["name"] for answer in answering}
     seen = {name: at for answer in answering if answer["role"] == "leader" for name, at in answer["observers"].items()}
@@ -156,7 +159,7 @@ def _observer_rows(answers: dict[str, Any]) -> list[list[str]]:
 
 
 def numbers_left(answers: dict[str, Any]) -> str | None:
-    """Return for how long the image numbers last, according to the leader or another peer."""
+    """Return a line on how long the 32-bit image numbers will last, or None if no peer responded."""
     answering = [answer for answer in answers.values() if not _failed(answer)]
     if not answering:
         return None
@@ -171,7 +174,7 @@ def numbers_left(answers: dict[str, Any]) -> str | None:
 
 
 def _forecasts(answers: dict[str, Any]) -> list[str]:
-    """Return when each peer will be full. Those of earlier releases don't say."""
+    """Return a line for each peer that forecasts when its storage will be full. Earlier releases make no forecast."""
     return [
         f"{answer['name']} is full {forecast.described(answer['db']['full_first'], answer['db']['full_in_s'])}"
         for answer in answers.values()
@@ -180,7 +183,9 @@ def _forecasts(answers: dict[str, Any]) -> list[str]:
 
 
 def _problems(answers: dict[str, Any]) -> list[str]:
-    """Return one line for each problem."""
+    """Return a line for each unreachable peer, reported error and waiting learner, and any hint on the feature
+    level.
+    """
     lines = []
     for answer in answers.values():
         if _failed(answer):
@@ -201,7 +206,7 @@ def _last_backup(backup: dict[str, Any] | None) -> str:
 
 
 def _clocks(answers: dict[str, Any]) -> str | None:
-    """Return how far the peers' clocks are ahead of the majority's, with the errors of the measurements."""
+    """Return a line with each peer's clock offset from the majority, and its uncertainty; None if none is measured."""
     clocks = {answer["name"]: answer["clock"] for answer in answers.values() if not _failed(answer)}
     compared = [
         f"{name} {clock['ahead_s']:+.3f} s (± {clock['error_s']:.3f})"

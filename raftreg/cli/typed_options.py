@@ -1,4 +1,4 @@
-"""What the options of `rule set` and `project set` mean, given how people type lists, spaces and capitals.
+"""Normalizes the option values of `rule set` and `project set`: splits lists, and corrects spaces and capitals.
 
 A tag, a property or a project ID may really have a comma, a space or a capital. So a value that the registry knows as
 it was typed is never changed, and each change is reported.
@@ -32,7 +32,7 @@ def project_id(text: str) -> str:
 
 
 async def first_image(client: Client, option: Option) -> Image | None:
-    """Return an image with this --tag, --property or --project."""
+    """Return any image that matches a --tag, --property or --project option, or None."""
     name = {"--tag": "tag", "--project": "owner"}.get(option.flag, f"properties.{option.name}")
     marker = None
     with bar(f"looking for {option}"):
@@ -45,7 +45,7 @@ async def first_image(client: Client, option: Option) -> Image | None:
 async def read_rule(
     client: Client, arguments: argparse.Namespace, old: Rule | None, zones: Collection[str]
 ) -> tuple[Rule, list[str]]:
-    """Return the rule that the options mean, and a sentence for each value that was changed. Raises WrongUsage."""
+    """Build a rule from the options of `rule set`; return it with notes on normalized values. Raises WrongUsage."""
     rule: dict[str, Any] = {name: value for name in FIELDS if (value := getattr(arguments, name)) is not None}
     for field in {"from_zones", "to_zones"} & rule.keys():
         names = [name for text in rule[field] for name in _items(text, r"[,;\s]")]
@@ -71,7 +71,10 @@ async def read_rule(
 
 
 def _items(text: str, separator: str = "[,;]") -> list[str]:
-    """Never empty: a rule without its selector would cover everything."""
+    """Split an option's value into its items.
+
+    If there are none, the value itself is the only item: a rule with an empty selector would cover all images.
+    """
     return [item for part in re.split(separator, plain(text)) if (item := part.strip())] or [text]
 
 
@@ -81,12 +84,12 @@ def zone_named(name: str, zones: Collection[str]) -> str:
 
 
 def as_meant(option: Option) -> list[Option]:
-    """Return the options that a --tag, --project or --property stands for, if it is not to be taken as it is."""
+    """Return the normalized options for a --tag, --project or --property, with lists split and spaces stripped."""
     flag, name, value = option
     if flag == "--tag":
         return [Option(flag, "", tag) for tag in _items(value)]
     if flag == "--project":
-        # A name may have spaces, so these separate IDs only.
+        # A project's name may contain spaces, so split at spaces only if all parts are IDs.
         parts = (item.split() if all(map(keystone_form, item.split())) else [item] for item in _items(value))
         return [Option(flag, "", project_id(one) or one) for part in parts for one in part] or [option]
     pairs = [item.partition("=") for item in _items(f"{name}={value}")]

@@ -1,4 +1,4 @@
-"""What commands say of images that zones hold, and that a restored registry lacks. Zones report them by heartbeat."""
+"""Reports images that zones hold but a restored registry lacks. Zones send their counts with their heartbeats."""
 
 from __future__ import annotations
 
@@ -10,18 +10,24 @@ from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.state.servers.rows import NOT_COMPARED
 
-# A zone hears of a retirement, and reports its progress, well within this time.
+# A zone learns of a retirement, and reports its progress, well within this time.
 _PROGRESS_MAX_S = 30
-# A zone that has just compared its copies has its count in one of the next heartbeats.
+# Time to wait for the count of a zone that has just compared its copies. It comes with one of the next heartbeats.
 _HEARTBEATS_S = 3
 _ZONES_SHOWN_MAX = 20
 
 Counts = dict[str, int | None]
-"""Such images by the zone that holds them; None if the zone has not compared its copies since the restore."""
+"""The number of images that the restored registry lacks, by the zone that holds them.
+
+None means that the zone has not compared its copies with the registry since the restore.
+"""
 
 
 async def counts(client: Client, without: str | None = None) -> Counts | None:
-    """Return None if the registry was never restored, or can't tell."""
+    """Return by zone how many images it holds that the restored registry lacks, except for the zone `without`.
+
+    Returns None if the registry was never restored, or the counts are unavailable.
+    """
     try:
         activity = (await client.request("GET", "overview"))["activity"]
     except (errors.NotFound, errors.Unavailable):
@@ -37,7 +43,9 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
 
 
 async def awaited(client: Client, retired: str) -> Counts:
-    """Wait as long as the other zones make progress with registering their images; return what is left."""
+    """Wait while other zones make progress in registering the images that a restore has lost; return the counts
+    left.
+    """
     fewest = (math.inf, math.inf)
     end = 0.0
     last_s = time.monotonic()

@@ -1,4 +1,4 @@
-"""`raftreg verify`: compares the states of all peers and checks them for damage."""
+"""`raftreg verify`: compares the states of all peers and checks them for corruption."""
 
 from __future__ import annotations
 
@@ -30,13 +30,15 @@ _COMMON_INDEX_S = 10.0
 """How long to look for a log index at which all peers have a digest. Without writes the first attempt finds one."""
 _LOOK_PERIOD_S = 0.1
 _AHEAD = 3
-"""The index to request is ahead of the peers by this multiple of their progress since the last request, so that they
-learn of it before they reach it."""
+"""How far ahead of the peers a digest is requested, as a multiple of their progress since the last request.
+
+The peers must learn of the requested log index before they reach it.
+"""
 _ANSWER_S = 5.0
-"""Timeout for a request to a peer that is scrubbing."""
+"""The timeout of a digest or scrub request. It allows for a peer that is busy scrubbing."""
 _SCRUB_POLL_S = 0.5
 _SCRUB_SILENCE_S = 10.0
-"""How long a scrubbing peer may not answer before the scrub counts as failed."""
+"""How long a scrubbing peer may fail to respond before its scrub counts as failed."""
 _AGREES = "agrees"
 _DEVIATES = "deviates"
 _AWAY = "away"
@@ -71,7 +73,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 @dataclass
 class Verification:
-    """The answers of all peers. `index` is the compared log index, or None if they have no digest in common."""
+    """The digest reports of all peers, by URL. `index` is the log index compared, or None if they have none in
+    common.
+    """
 
     index: int | None
     answers: dict[str, Answer]
@@ -85,7 +89,10 @@ class Verification:
         return digest
 
     def verdicts(self) -> dict[str, str]:
-        """Return a verdict for each URL. Without a majority for one digest, all digests count as deviating."""
+        """Return by URL whether each peer's digest agrees, deviates, was not compared, or the peer is unreachable.
+
+        If the digests differ and none has a majority, all count as deviating.
+        """
         digests = {url: self.digest(url) for url in self.answers}
         counts = Counter(digest for digest in digests.values() if digest is not None)
         alike = len(counts) == 1
@@ -98,7 +105,7 @@ class Verification:
         return _NOT_COMPARED if digest is None else _AGREES if digest == right else _DEVIATES
 
     def damages(self) -> list[str]:
-        """Return a sentence for each damage that a peer has found in its own data."""
+        """Return a line for each integrity error or corruption that a peer reports in its own data."""
         sentences = []
         for answer in self.answers.values():
             if not isinstance(answer, errors.RegistryError):
@@ -129,7 +136,7 @@ def _online(arguments: argparse.Namespace) -> int:
 
 
 async def compare(client: Client) -> Verification:
-    """Query all peers until those that answer have a digest at a common index, for a limited time."""
+    """Poll the peers until all that respond have a digest at a common log index, for up to `_COMMON_INDEX_S`."""
     deadline = time.monotonic() + _COMMON_INDEX_S
     wanted = None
     before = None
@@ -146,7 +153,9 @@ async def compare(client: Client) -> Verification:
 
 
 def common_index(answers: list[dict[str, Any]]) -> int | None:
-    """Return the highest index at which all have a digest; None if there is none or their digest versions differ."""
+    """Return the highest log index at which all peers have a digest; None if there is none, or digest versions
+    differ.
+    """
     if not answers or len({answer["version"] for answer in answers}) > 1:
         return None
     shared = set.intersection(*({int(index) for index in answer["digests"]} for answer in answers))
@@ -154,7 +163,7 @@ def common_index(answers: list[dict[str, Any]]) -> int | None:
 
 
 async def _scrub(client: Client) -> list[str]:
-    """Scrub all peers; return the problems."""
+    """Run a scrub on all peers and wait for it; return a message for each peer that did not complete it."""
     with bars(TextColumn("{task.completed:.0f}/{task.total:.0f} rows")) as progress:
         peers: dict[str, _Scrubbed] = {}
         while not peers or not all(peer.over for peer in peers.values()):
@@ -170,7 +179,9 @@ async def _scrub(client: Client) -> list[str]:
 
 
 class _Scrubbed:
-    """A peer that is scrubbing. `number` is that of its pass, or None before the start."""
+    """Tracks one peer's scrub, and shows its progress bar. `number` identifies the scrub, and is None until it
+    starts.
+    """
 
     def __init__(self, url: str, progress: Progress) -> None:
         self._url = url
@@ -209,7 +220,7 @@ class _Scrubbed:
             self._end(f"{answer['name']} restarted during the scrub")
 
     def _is_silent(self) -> bool:
-        """Whether the peer has not answered for too long."""
+        """Return whether the peer has not responded for `_SCRUB_SILENCE_S`."""
         return time.monotonic() - self._heard_at > _SCRUB_SILENCE_S
 
     def _end(self, trouble: str | None) -> None:
@@ -261,7 +272,7 @@ def _scrub_state(answer: dict[str, Any]) -> str:
 
 
 def _offline(arguments: argparse.Namespace) -> int:
-    # The help of all commands needs this module, but not the state machine.
+    # Imported late: `raftreg --help` loads this module, and should not load the state machine.
     from raftreg.offline.check import check
 
     directory: Path = arguments.offline

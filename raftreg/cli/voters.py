@@ -1,4 +1,4 @@
-"""The verbs of `raftreg peer` that change the voters while the registry runs."""
+"""The subcommands of `raftreg peer` that change the voters while the registry runs."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
 
 
 def authority_of(arguments: argparse.Namespace) -> certificates.Authority:
-    """The authority in the directory that `--config` names. Raises InitError."""
+    """Load the certificate authority from the cluster's directory, which --config names. Raises InitError."""
     try:
         return certificates.load_authority(config_path(arguments))
     except ConfigError as error:
@@ -162,9 +162,9 @@ def authority_of(arguments: argparse.Namespace) -> certificates.Authority:
 
 
 async def _voters(registry: Client) -> dict[str, dict[str, Any]]:
-    """The voters and learners, from the leader: only it knows which are connected."""
+    """Return the voters and learners from the leader, since only it knows which are connected. Raises NoQuorum."""
     for _ in range(_ATTEMPTS):
-        voters = await registry.voters()  # the client asks the leader next time
+        voters = await registry.voters()  # after a follower's response, the next request goes to the leader
         if all(voter["connected"] is not None for voter in voters.values()):
             return voters
         await asyncio.sleep(_POLL_S)
@@ -183,7 +183,7 @@ async def _invite(
     incarnation: int,
     voters: dict[str, dict[str, Any]],
 ) -> Token:
-    """Leave a sealed invitation with all voters that answer."""
+    """Store an encrypted invitation with the new peer's certificate at the reachable voters; return its join token."""
     status = await registry.status()
     name = arguments.name
     hosts = [split_address(address)[0] for address in (arguments.raft, arguments.api)]
@@ -208,7 +208,7 @@ async def _invite(
 
 
 async def _until_voter(registry: Client, name: str) -> None:
-    """Wait until the new peer has caught up and votes. Say why it isn't connected if that takes long."""
+    """Wait until the new peer has caught up, and promote it. If it takes long to connect, print the reason."""
     most = 1
     began = time.monotonic()
     said = ""
@@ -246,7 +246,7 @@ def _move(arguments: argparse.Namespace) -> int:
 
 
 async def _confirmed(change: Awaitable[T]) -> T:
-    """The result of a change; the error without a majority says what to do."""
+    """Await a membership change and return its result. If its outcome is unknown, add advice to the error."""
     try:
         return await change
     except errors.OutcomeUnknown as error:

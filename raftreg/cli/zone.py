@@ -1,4 +1,4 @@
-"""`raftreg zone`: registered zones."""
+"""`raftreg zone`: lists, registers and retires zones."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def _list(arguments: argparse.Namespace) -> int:
         levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
         heard = None if levels is None else {one["name"] for one in levels["members"] if one["kind"] == "gateway"}
         print_table(rows_table(_COLUMNS, (_readable(zone, heard) for zone in zones.values())))
-        with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
+        with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from an older registry
             if lacking := ask(arguments, lambda client: client.distribution(names=0))["lacking"]:
                 print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
     return DONE
@@ -99,7 +99,7 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
 
 
 def _readable(zone: Zone, heard: set[str] | None) -> dict[str, Any]:
-    """`heard` are the gateways that the leader counts as live; None if it did not answer."""
+    """Format a zone as a row of `zone list`. `heard` names the live gateways, and is None if no leader responded."""
     names = sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked"))
     gateways = ", ".join(name if heard is None or name in heard else f"{name} (away)" for name in names)
     endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))

@@ -191,7 +191,9 @@ def _line(change: Changed | ImageGone) -> str:
     actor: Mapping[str, Any] = change["actor"]
     by = [f"{name} {actor[name]}" for name in ("user", "project", "gateway", "peer") if actor.get(name)]
     words = [change["cursor"], moment(change["time"]), change["op"], *subject, *changed]
-    return printable(" ".join([*words, *(["by", *by] if by else [])]))
+    if by:
+        words += ["by", *by]
+    return printable(" ".join(words))
 
 
 def _named(value: Any) -> str:

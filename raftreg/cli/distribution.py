@@ -85,7 +85,10 @@ def _run(arguments: argparse.Namespace) -> int:
     mistakes = [image["message"] for image in report["absent"] if image["state"] != "uploading"]
     for mistake in mistakes:
         print(f"raftreg: {mistake}", file=sys.stderr)
-    return FAILED if mistakes else DONE if report["complete"] and (report["images"] or not waits) else AT_RISK
+    if mistakes:
+        return FAILED
+    is_complete = report["complete"] and (report["images"] or not waits)
+    return DONE if is_complete else AT_RISK
 
 
 async def _read(client: Client, arguments: argparse.Namespace) -> DistributionReport:
@@ -115,8 +118,10 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
                     raise
                 notes = {error.message}
             else:
-                if (findings := (report["images"], report["absent"])) != previous:
-                    previous, changed_at = findings, time.monotonic()
+                findings = (report["images"], report["absent"])
+                if findings != previous:
+                    previous = findings
+                    changed_at = time.monotonic()
                 if _is_final(report) and began >= min(changed_at + SETTLE_S, deadline):
                     return report
                 if began >= deadline:

@@ -37,7 +37,8 @@ def add(commands: Commands) -> None:
 
 def _add(arguments: argparse.Namespace) -> int:
     try:
-        name, zone = certificates.check_name(arguments.name, "gateway"), certificates.check_name(arguments.zone, "zone")
+        name = certificates.check_name(arguments.name, "gateway")
+        zone = certificates.check_name(arguments.zone, "zone")
     except ValueError as error:
         raise InitError(str(error)) from None
     authority = authority_of(arguments)

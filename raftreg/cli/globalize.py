@@ -49,7 +49,9 @@ async def _globalize(client: Client, arguments: argparse.Namespace) -> int:
             for image in images
             if "listed_in" in image
         ]
-        for result in await client.batch(operations) if operations else ():
+        if not operations:
+            continue
+        for result in await client.batch(operations):
             if "ok" in result:
                 count += 1
             elif result["error"]["code"] != errors.ImageDeleted.code:

@@ -54,6 +54,6 @@ def _lines(act: Act) -> list[str]:
         "zone": act["zone"],
         "certificate": act["certificate"],
         "request": act["request_id"],
-        "more": act["until"] and f"{act['more']} further acts of this kind until {moment(act['until'])}",
+        "more": f"{act['more']} further acts of this kind until {moment(act['until'])}" if act["until"] else None,
     }
     return lines + [f"  {name:<12}{value}" for name, value in values.items() if value]

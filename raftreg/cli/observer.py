@@ -56,7 +56,8 @@ def _add(arguments: argparse.Namespace) -> int:
     if not voters and known is not None:
         raft_peers = known.raft_peers
         api_peers = known.api_peers
-        if not arguments.offline and (present := _present_voters(directory, known)):
+        present = {} if arguments.offline else _present_voters(directory, known)
+        if present:
             raft_peers = {name: voter["raft"] for name, voter in present.items()}
             api_peers = {name: voter["api"] for name, voter in present.items()}
             may_run = True

@@ -153,7 +153,9 @@ def _running_row(
         match = link.get("match")
         return _row(name, raft=raft, api=api, connected=connected, match=match, note="no answer")
     role = role_of(status)
-    notes = [*status["errors"], *([no_vote_yet(name)] if role == "learner" else [])]
+    notes = list(status["errors"])
+    if role == "learner":
+        notes.append(no_vote_yet(name))
     return _row(
         name,
         raft=raft,

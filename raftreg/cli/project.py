@@ -209,7 +209,8 @@ async def _advice(client: Client, typed: str) -> str:
     if keystone_form(typed) is None:
         for name in dict.fromkeys((typed, typed.lower())):
             image = await first_image(client, Option("--property", PROJECT_NAME, name))
-            if image is not None and (project := project_of(image)) not in (None, typed):
+            project = None if image is None else project_of(image)
+            if project not in (None, typed):
                 return f": that is a project's name, and quotas need the ID. Did you mean {quoted(project or '')}?"
     near = None
     async for page in _pages(client):

@@ -112,7 +112,8 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         "unreachable": [],
     }
     with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from a registry of an older release
-        zones, rules = await client.zones(), (await client.rules())["rules"]
+        zones = await client.zones()
+        rules = (await client.rules())["rules"]
         ended = {name, *(other for other, row in zones.items() if "retired" in row)}
         effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
         report["rules"] = {rule: effect for rule, effect in effects.items() if effect}
@@ -174,17 +175,18 @@ async def _fill(client: Client, report: Report) -> int:
             report["copies_removed"] += part["copies_removed"]
             report["lost"] += part["lost"]
             first = part["next"]
-            parts = parts + 1
+            parts += 1
     return parts
 
 
 async def _holders(client: Client, report: Report) -> dict[str, list[str]]:
     lost = {image["uuid"] for image in report["lost"]}
-    return {
-        image["uuid"]: others
-        for image in (await client.distribution(names=_HOLDERS_SHOWN_MAX))["images"]
-        if image["uuid"] in lost and (others := [zone for zone in image["held"]["names"] if zone != report["zone"]])
-    }
+    holders = {}
+    for image in (await client.distribution(names=_HOLDERS_SHOWN_MAX))["images"]:
+        others = [zone for zone in image["held"]["names"] if zone != report["zone"]]
+        if image["uuid"] in lost and others:
+            holders[image["uuid"]] = others
+    return holders
 
 
 def _print(report: Report) -> None:

@@ -133,7 +133,8 @@ def _delay_s(text: str) -> int:
     Any value but 0 needs a unit: other backup tools read `--keep 7` as seven backups, and seven seconds protect
     nothing.
     """
-    if (seconds := duration_s(text)) and not any(map(str.isalpha, text)):
+    seconds = duration_s(text)
+    if seconds and not any(map(str.isalpha, text)):
         raise argparse.ArgumentTypeError(f"add a unit: {seconds}d for days, or h, m or s")
     if seconds > KEEP_S_MAX:
         raise argparse.ArgumentTypeError(f"the most is {KEEP_S_MAX // 86_400}d")
@@ -147,7 +148,12 @@ def _set(arguments: argparse.Namespace) -> int:
     name = done["name"]
     rule = done["rule"]
     old = done["replaces"]
-    outcome = "is unchanged" if not done["changed"] else "would be set" if arguments.dry_run else "is set"
+    if not done["changed"]:
+        outcome = "is unchanged"
+    elif arguments.dry_run:
+        outcome = "would be set"
+    else:
+        outcome = "is set"
     lines = [*done["notes"], f"rule {name} {outcome}: {rule_words.in_words(rule)}"]
     if "covers" in done:
         lines.append(f"It covers {rule_cover.in_words(done['covers'])}.")
@@ -165,9 +171,11 @@ async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, A
     rule, notes = await read_rule(client, arguments, old, zones)
     warnings = await client.check_rule(name, rule)  # before the count, so that a refusal comes at once
     if warnings is None:
-        is_unchecked = arguments.dry_run or "store" in rule
-        warnings = ["the registry has an earlier release, and can't check zones and stores in advance"] * is_unchecked
-    if rule.get("copies", 0) > (present := sum("retired" not in zone for zone in zones.values())):
+        warnings = []
+        if arguments.dry_run or "store" in rule:
+            warnings.append("the registry has an earlier release, and can't check zones and stores in advance")
+    present = sum("retired" not in zone for zone in zones.values())
+    if rule.get("copies", 0) > present:
         warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
     counts = {}
     if not arguments.no_count:
@@ -215,7 +223,8 @@ async def _remove(client: Client, arguments: argparse.Namespace) -> dict[str, An
         counts = await rule_cover.count_cover(client, old, None, [*rules.values()], None)
     done = await _write(client, arguments, old, None)
     if not done["changed"]:
-        advice = f"did you mean {near}?" if (near := nearest(arguments.name, rules)) else "see `raftreg rule list`"
+        similar = nearest(arguments.name, rules)
+        advice = f"did you mean {similar}?" if similar else "see `raftreg rule list`"
         raise errors.NotFound(f"there is no rule {quoted(arguments.name)}; {advice}", code="rule_not_found")
     return done | counts
 

@@ -45,7 +45,9 @@ async def count_cover(
     images: Counter[str] = Counter()
 
     def servers_in(page: Iterable[Image]) -> Iterator[tuple[int, str]]:
-        for image in (one for one in page if one["status"] in ("active", "deactivated")):
+        for image in page:
+            if image["status"] not in ("active", "deactivated"):
+                continue
             origin = recovery_points.origin(image)
             server = recovery_points.server_of({"replication": {}, **image})  # as if a rule covered the image
             is_covered = new is not None and covers(new, image, origin)

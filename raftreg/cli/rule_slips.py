@@ -133,7 +133,8 @@ class Slips:
             if other := next((other for other, names in _FLAGS.items() if key in names), None):
                 project = self._project_named(word, 1) if other == "--project" else None
                 return f": {key} is not a property. Did you mean {project or Option(other, '', value)}?"
-        if flag == "--property" and len(parts := re.split(r"\s*[,;|]\s*", word)) > 1 and own.keys() & parts:
+        parts = re.split(r"\s*[,;|]\s*", word)
+        if flag == "--property" and len(parts) > 1 and own.keys() & parts:
             return ": a rule takes one value of a property. Set a rule for each"
         if meant := self._nearest(option):
             is_pattern = re.search(r"[*?%]", value) is not None
@@ -148,7 +149,10 @@ class Slips:
     def _project_named(self, word: str, likeness: float) -> str | None:
         projects = self._values("--property", PROJECT_NAME)
         name = nearest(word, projects, likeness)
-        if name is None or (likeness == 1 and name.lower() != word) or (project := projects[name]) is None:
+        if name is None or (likeness == 1 and name.lower() != word):
+            return None
+        project = projects[name]
+        if project is None:
             return None
         return f"{Option('--project', '', project)} ({quoted(name)})"
 
@@ -161,12 +165,16 @@ class Slips:
         name = _bare(option.name)
         word = _bare(option.value)
         names = [known for kind, known in self._known if kind == "--property"]
-        if flag == "--tag" and (pair := re.fullmatch(r"(.+?)\s*[=:]\s*(.+)", word)) and pair[1] in names:
+        pair = re.fullmatch(r"(.+?)\s*[=:]\s*(.+)", word) if flag == "--tag" else None
+        if pair and pair[1] in names:
             flag = "--property"
             name = pair[1]
             word = pair[2]
         elif flag == "--property" and name not in names:
-            name, word = (word, name) if word in names else (nearest(name, names) or name, word)
+            if word in names:
+                name, word = word, name
+            else:
+                name = nearest(name, names) or name
         for kind, key in sorted(self._known, key=lambda place: (place != (flag, name), place[1] != "image_type")):
             if kind and (same := [value for value in self._known[kind, key] if value.lower() == word]):
                 return Option(kind, key, same[0])
@@ -211,8 +219,10 @@ def _relaxed(rule: Rule) -> Iterator[tuple[str, Rule]]:
     for field, flag in (("from_zones", "--from"), ("projects", "--project")):
         if field in rule:
             yield flag, _without(rule, field)
-    for tag in (tags := rule.get("tags", [])):
+    tags = rule.get("tags", [])
+    for tag in tags:
         yield str(Option("--tag", "", tag)), rule | {"tags": [other for other in tags if other != tag]}
-    for name, value in (properties := rule.get("properties", {})).items():
+    properties = rule.get("properties", {})
+    for name, value in properties.items():
         rest = {other: text for other, text in properties.items() if other != name}
         yield str(Option("--property", name, value)), rule | {"properties": rest}

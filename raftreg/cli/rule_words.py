@@ -49,7 +49,8 @@ def in_words(rule: Rule) -> str:
     if "projects" in rule:
         images.append(f"of project {listed([*map(quoted, rule['projects'])], 'or')}")
     marks = [f"the property {quoted(f'{name}={value}')}" for name, value in rule.get("properties", {}).items()]
-    if marks := marks + [f"the tag {quoted(tag)}" for tag in rule.get("tags", ())]:
+    marks += [f"the tag {quoted(tag)}" for tag in rule.get("tags", ())]
+    if marks:
         images.append(f"with {listed(marks)}")
     targets = rule.get("to_zones", [])
     place = f"get a copy in {listed(targets)}"
@@ -75,7 +76,8 @@ def changes(old: Rule, new: Rule) -> list[str]:
             f"--keep gets shorter: {now} in place of {duration_in_words(before_s)}. Existing copies keep their "
             "retention period."
         )
-    if "to_zones" in new and (ended := [zone for zone in old.get("to_zones", ()) if zone not in new["to_zones"]]):
+    ended = [zone for zone in old.get("to_zones", ()) if zone not in new.get("to_zones", ())]
+    if "to_zones" in new and ended:
         found.append(f"It makes no more copies in {listed(ended)}. Existing copies stay.")
     if new.get("copies", float("inf")) < old.get("copies", 0):
         found.append(f"Images live in {new['copies']} zones in place of {old['copies']}. Existing copies stay.")

@@ -121,7 +121,10 @@ def _states(text: str) -> list[str]:
     states = [re.sub("[ -]+", "_", word.lower()) for word in _words(text)]
     if unknown := [state for state in states if state not in (*ALL_STATES, "at_risk")]:
         raise argparse.ArgumentTypeError(f"{unknown[0]!r} is none of {_STATE_WORDS}")
-    return [one for state in states for one in (STATES[1:] if state == "at_risk" else [state])]
+    expanded: list[str] = []
+    for state in states:
+        expanded += STATES[1:] if state == "at_risk" else [state]
+    return expanded
 
 
 def _server_id(text: str) -> str:
@@ -149,11 +152,15 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
     if any(zone != zone.lower() for zone in filters.get("zones", ())):
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
-    if len(states := filters.get("states", ())) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
+    states = filters.get("states", ())
+    if len(states) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
         sums = (await client.servers(limit=1))["sums"]
         filters["states"] = [state for state in states if state in (*sums["states"], *sums.get("exempt", ()))] or states
     found = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
-    while page["next"] is not None and (left := 1000 if limit is None else limit - len(found["servers"])) > 0:
+    while page["next"] is not None:
+        left = 1000 if limit is None else limit - len(found["servers"])
+        if left <= 0:
+            break
         page = await client.servers(**filters, after=page["next"], limit=min(left, 1000))
         found["servers"] += page["servers"]
     return found | {"next": page["next"]}
@@ -192,7 +199,9 @@ def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerSt
     risks = [_risk_of_servers(sums, max_age_s, accepted)]
     runs = {zone: own.get("last_run_s") or 0 for zone, own in sums["zones"].items()}
     if max_age_s is not None and (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
-        zones = ", ".join(stopped[:_ZONES_SHOWN_MAX]) + ", ..." * (len(stopped) > _ZONES_SHOWN_MAX)
+        zones = ", ".join(stopped[:_ZONES_SHOWN_MAX])
+        if len(stopped) > _ZONES_SHOWN_MAX:
+            zones += ", ..."
         risks.append(
             f"No backup run has ended for over {age(max_age_s)} in {zones}: check `zonegw server backup` there."
         )
@@ -214,7 +223,8 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
 def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
     """Format the totals of a server report as one line. A 0.3.0 registry omits exempt servers and backup runs."""
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
-    parts = [f"{counted(sums['servers'], 'server')}{states and ': '}{states}"]
+    total = counted(sums["servers"], "server")
+    parts = [f"{total}: {states}" if states else total]
     if sums["without_copy"]:
         parts.append(f"{sums['without_copy']} without a usable copy in another zone")
     if sums["oldest_s"] is not None:
@@ -222,7 +232,7 @@ def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
     if exempt := [f"{number} {state}" for state, number in sums.get("exempt", {}).items() if number]:
         parts.append(f"not counted: {', '.join(exempt)}")
     if (run_s := sums.get("last_run_s")) is not None:
-        parts.append(f"last backup run {age(run_s)} ago{' or later' * is_of_several}")
+        parts.append(f"last backup run {age(run_s)} ago{' or later' if is_of_several else ''}")
     return "; ".join(parts)
 
 
@@ -243,8 +253,8 @@ def servers_table(servers: Iterable[ServerReport]) -> Table:
         backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
         backups = backups if newest or copy else "no usable backup"
         where = f"zone {one['zone']}, project {one['project']}"
-        name = one["name"] and repr(one["name"])
-        drill = one["drill"] and f"drill {_drilled(one['drill'])}"
+        name = repr(one["name"]) if one["name"] else None
+        drill = f"drill {_drilled(one['drill'])}" if one["drill"] else None
         details = filter(None, [name, one["reason"], *one["notes"], drill, backups, _scrubbed(one), where])
         rows.append({_FIRST: first, "details": "; ".join(details)})
     return rows_table((_FIRST, "details"), rows)
@@ -262,7 +272,8 @@ def is_current(server: ServerReport) -> bool:
 def _named(backup: ServerBackup | None) -> str:
     if backup is None:
         return "none"
-    return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{' (deleted)' * backup['deleted']}"
+    suffix = " (deleted)" if backup["deleted"] else ""
+    return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{suffix}"
 
 
 def _scrubbed(server: ServerReport) -> str:
@@ -295,6 +306,19 @@ async def _found(client: Client, text: str, project: str | None) -> list[ServerR
     return [found for one in named for found in await client.server(one["server"], project=one["project"])]
 
 
+def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
+    """Build the table of a server's backups, or return None if it has none."""
+    rows: list[dict[str, Any]] = []
+    for backup in backups:
+        zones = ", ".join(backup["zones"]) or "no zone"
+        if backup["deleted"]:
+            zones += " (deleted; the last copy)"
+        rows.append({**backup, "made": moment(backup["created_at"]), "is_in": zones})
+    has_several_disks = any(row.get("disk", "1/1") != "1/1" for row in rows)
+    columns = ("uuid", "name", "disk", "made", "is_in") if has_several_disks else ("uuid", "name", "made", "is_in")
+    return rows_table(columns, rows) if rows else None
+
+
 def _show(arguments: argparse.Namespace) -> int:
     servers = ask(arguments, lambda client: _found(client, arguments.server, arguments.project))
     parts: list[Table | str | None] = []
@@ -312,20 +336,7 @@ def _show(arguments: argparse.Namespace) -> int:
             fields["quiesced"] = "yes" if quiesced else "no: the disks are as after a power failure"
         fields["last scrub"] = None if copy is None else _scrubbed(one) or "unknown below feature level 6"
         fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
-        rows = [
-            {
-                **backup,
-                "made": moment(backup["created_at"]),
-                "is_in": (", ".join(backup["zones"]) or "no zone") + " (deleted; the last copy)" * backup["deleted"],
-            }
-            for backup in one["backups"]
-        ]
-        columns = ("uuid", "name", *["disk"] * any(row.get("disk", "1/1") != "1/1" for row in rows), "made", "is_in")
-        parts += (
-            fields_table(fields),
-            rows_table(columns, rows) if rows else None,
-            *map(printable, one["notes"]),
-        )
+        parts += (fields_table(fields), _backups_table(one["backups"]), *map(printable, one["notes"]))
         if copy is not None and copy["deleted"]:
             deleted = {backup["uuid"] for backup in one["backups"] if backup["deleted"]}
             for uuid in (uuid for uuid in one.get("disks", [copy["uuid"]]) if uuid in deleted):
@@ -338,7 +349,8 @@ def _forget(arguments: argparse.Namespace) -> int:
     if arguments.runs:
         return _forget_runs(arguments)
     by_options = arguments.zones or arguments.states or arguments.older_than is not None
-    if bool(arguments.servers) == bool(by_options or (arguments.project and not arguments.servers)):
+    is_ambiguous = arguments.servers and by_options
+    if is_ambiguous or not (arguments.servers or by_options or arguments.project):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
     servers = ask(arguments, lambda client: _chosen(client, arguments))
     last = [one for one in servers if any(copy and copy["deleted"] for copy in one.get("backups", [one["copy"]]))]
@@ -393,4 +405,7 @@ def _was_last_backed_up_before(server: ServerReport, time_us: int) -> bool:
 
 async def _forget_all(client: Client, servers: list[ServerReport]) -> int:
     named: list[ServerRef] = [{"server": one["server"], "project": one["project"]} for one in servers]
-    return sum([await client.forget_servers(named[at : at + SERVERS_MAX]) for at in range(0, len(named), SERVERS_MAX)])
+    forgotten = 0
+    for start in range(0, len(named), SERVERS_MAX):
+        forgotten += await client.forget_servers(named[start : start + SERVERS_MAX])
+    return forgotten

@@ -101,7 +101,9 @@ async def ask_members(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]
     except errors.RegistryError:
         return {}, answers
     learners = [member["api"] for member in members.values() if member["api"] and not member["votes"]]
-    return members, await registry.peer_status(also=learners) if learners else answers
+    if learners:
+        answers = await registry.peer_status(also=learners)
+    return members, answers
 
 
 def role_of(status: Mapping[str, Any]) -> str:
@@ -123,11 +125,13 @@ async def _of_members(registry: Client) -> dict[str, Any]:
         return answers
     urls = {member["api"]: name for name, member in members.items()}
     all_answer = members.keys() <= {answer["name"] for answer in answers.values() if isinstance(answer, dict)}
-    return {
-        urls.get(url, url) if _failed(answer) else url: answer
-        for url, answer in answers.items()
-        if not (_failed(answer) and all_answer)
-    }
+    statuses = {}
+    for url, answer in answers.items():
+        if not _failed(answer):
+            statuses[url] = answer
+        elif not all_answer:
+            statuses[urls.get(url, url)] = answer
+    return statuses
 
 
 def _failed(answer: object) -> bool:

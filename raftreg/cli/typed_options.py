@@ -38,7 +38,8 @@ async def first_image(client: Client, option: Option) -> Image | None:
     with bar(f"looking for {option}"):
         while True:
             page = await client.list_images(**{name: option.value}, marker=marker, limit=1)
-            if page["images"] or (marker := page["next"]) is None:
+            marker = page["next"]
+            if page["images"] or marker is None:
                 return next(iter(page["images"]), None)
 
 
@@ -57,7 +58,8 @@ async def read_rule(
     notes = []
     for option in typed:
         meant = as_meant(option)
-        if meant == [option] or arguments.exact or option in selectors(old or {}) or await first_image(client, option):
+        is_literal = meant == [option] or arguments.exact or option in selectors(old or {})
+        if is_literal or await first_image(client, option):
             options.append(option)
         else:
             options += meant
@@ -75,7 +77,8 @@ def _items(text: str, separator: str = "[,;]") -> list[str]:
 
     If there are none, the value itself is the only item: a rule with an empty selector would cover all images.
     """
-    return [item for part in re.split(separator, plain(text)) if (item := part.strip())] or [text]
+    items = [part.strip() for part in re.split(separator, plain(text))]
+    return [item for item in items if item] or [text]
 
 
 def zone_named(name: str, zones: Collection[str]) -> str:

@@ -35,7 +35,9 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
     if activity is None or activity["epoch"] == 1:
         return None
     found: Counts = {}
-    for zone in (zone for zone in activity["zones"] if zone["zone"] != without and not zone["retired"]):
+    for zone in activity["zones"]:
+        if zone["zone"] == without or zone["retired"]:
+            continue
         count = (zone["report"] or {}).get("unregistered_images")
         if count or zone.get("problem") == NOT_COMPARED:
             found[zone["zone"]] = count or None
@@ -51,10 +53,14 @@ async def awaited(client: Client, retired: str) -> Counts:
     last_s = time.monotonic()
     while (found := await counts(client, retired)) is not None:
         now = time.monotonic()
-        if (left := ([*found.values()].count(None), sum(filter(None, found.values())))) < fewest:
+        zones_not_compared = list(found.values()).count(None)
+        images_left = sum(filter(None, found.values()))
+        left = (zones_not_compared, images_left)
+        if left < fewest:
             fewest = left
             end = now + _PROGRESS_MAX_S
-        last_s = now if found else last_s
+        if found:
+            last_s = now
         if now >= min(end, last_s + _HEARTBEATS_S):
             return found
         await asyncio.sleep(0.5)

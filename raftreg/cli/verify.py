@@ -102,7 +102,9 @@ class Verification:
     def _verdict(self, url: str, digest: str | None, right: str | None) -> str:
         if isinstance(self.answers[url], errors.RegistryError):
             return _AWAY
-        return _NOT_COMPARED if digest is None else _AGREES if digest == right else _DEVIATES
+        if digest is None:
+            return _NOT_COMPARED
+        return _AGREES if digest == right else _DEVIATES
 
     def damages(self) -> list[str]:
         """Return a line for each integrity error or corruption that a peer reports in its own data."""
@@ -147,7 +149,8 @@ async def compare(client: Client) -> Verification:
         if index is not None or not heard or time.monotonic() > deadline:
             return Verification(index, answers)
         top = max(answer["applied"] for answer in heard)
-        wanted = top + _AHEAD * (top - (top if before is None else before))
+        progress = 0 if before is None else top - before
+        wanted = top + _AHEAD * progress
         before = top
         await asyncio.sleep(_LOOK_PERIOD_S)
 

@@ -30,12 +30,13 @@ def away_of(zones: Mapping[str, Zone], first: Collection[str] = ()) -> Away:
     """Return the unreachable zones, longest outage first. Zones named in `first` precede all others."""
     away = [zone for zone in zones.values() if not zone["live"] and "retired" not in zone]
     away.sort(key=lambda zone: (zone["zone"] not in first, zone["since"]))
-    return {"count": len(away), "zones": [{"zone": one["zone"], "since": one["since"]} for one in away[:_LISTED_MAX]]}
+    return {"count": len(away), "zones": [{"zone": row["zone"], "since": row["since"]} for row in away[:_LISTED_MAX]]}
 
 
 def away_lines(away: Away) -> list[str]:
     lines = [
-        f"zone {one['zone']} has been unreachable since {moment(one['since'])}" for one in away["zones"][:_PRINTED_MAX]
+        f"zone {zone['zone']} has been unreachable since {moment(zone['since'])}"
+        for zone in away["zones"][:_PRINTED_MAX]
     ]
     if more := away["count"] - len(lines):
         lines.append(f"and {counted(more, 'more zone')}: see `raftreg zone list`")

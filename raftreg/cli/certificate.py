@@ -148,8 +148,8 @@ def _revoke(arguments: argparse.Namespace) -> int:
     zone, fenced, is_known = ask(arguments, revoke)
     init.mark_revoked(directory, role, name)
     if not is_known:
-        said = f"no {role} {name} is known here. If role or name is wrong, the stolen certificate is still valid"
-        print(f"raftreg: {said}", file=sys.stderr)
+        warning = f"no {role} {name} is known here. If role or name is wrong, the stolen certificate is still valid"
+        print(f"raftreg: {warning}", file=sys.stderr)
     if arguments.json:
         print_json({"role": role, "name": name, "fenced": fenced})
         return DONE
@@ -157,21 +157,29 @@ def _revoke(arguments: argparse.Namespace) -> int:
     if fenced:
         print("its session is fenced, and its image numbers are sealed")
     replacing = f"raftreg certificate add {shlex.quote(str(directory))} --replace"
-    anew = {
+    reissue_commands = {
         "gateway": f"{replacing} --gateway {name}={zone or 'ZONE'}",
         "client": f"{replacing} --client {name}",
         "operator": f"{replacing} --operator",
     }
-    print(f"for a new one, run\n  {anew.get(role, f'raftreg {role} add {name} ...')}")
+    print(f"for a new one, run\n  {reissue_commands.get(role, f'raftreg {role} add {name} ...')}")
     return DONE
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda registry: registry.revocations())
-    document = {"revocations": [{"role": r.role, "name": r.name, "issued_until": r.issued_until} for r in found]}
-    rows = [{"role": one.role, "name": one.name, "revoked": moment(one.issued_until)} for one in found]
+    revocations = ask(arguments, lambda registry: registry.revocations())
+    document = {
+        "revocations": [
+            {"role": revocation.role, "name": revocation.name, "issued_until": revocation.issued_until}
+            for revocation in revocations
+        ]
+    }
+    rows = [
+        {"role": revocation.role, "name": revocation.name, "revoked": moment(revocation.issued_until)}
+        for revocation in revocations
+    ]
     table = rows_table(("role", "name", "revoked"), rows)
-    return print_result(arguments, document, table if found else "no certificate is revoked")
+    return print_result(arguments, document, table if revocations else "no certificate is revoked")
 
 
 def _renew(arguments: argparse.Namespace) -> int:

@@ -78,7 +78,7 @@ async def _follow(arguments: argparse.Namespace) -> int:
         except (_Ended, asyncio.CancelledError, BrokenPipeError):
             pass
         except errors.Gone as gone:
-            print(f"raftreg: {_resync(gone)}", file=sys.stderr)
+            print(f"raftreg: {_resync_message(gone)}", file=sys.stderr)
             return CURSOR_GONE
     if feed.cursor is not None:
         print(f"raftreg: continue with --after {feed.cursor}", file=sys.stderr)
@@ -89,7 +89,7 @@ def _wanted(arguments: argparse.Namespace) -> FeedFilter:
     return FeedFilter(frozenset(arguments.kind), frozenset(arguments.tenant), frozenset(arguments.visibility))
 
 
-def _resync(gone: errors.Gone) -> str:
+def _resync_message(gone: errors.Gone) -> str:
     """Return the error message for a cursor that is no longer valid, with instructions to resync."""
     cursor = gone.details.get("cursor")
     then = f", then follow with --after {cursor}" if cursor else ""
@@ -186,7 +186,7 @@ def _line(change: Changed | ImageGone) -> str:
         return f"{change['cursor']} gone from the filter: number {change['number']} uuid {change['uuid']}"
     fields: Mapping[str, Any] = change
     names = ("number", "uuid", "zone", "gateway", "session", "block", "name")
-    subject = [f"{name} {_named(fields[name])}" for name in names if fields.get(name) is not None]
+    subject = [f"{name} {_format_field(fields[name])}" for name in names if fields.get(name) is not None]
     changed = [f"({', '.join(fields['changed'])})"] if fields.get("changed") else []
     actor: Mapping[str, Any] = change["actor"]
     by = [f"{name} {actor[name]}" for name in ("user", "project", "gateway", "peer") if actor.get(name)]
@@ -196,7 +196,7 @@ def _line(change: Changed | ImageGone) -> str:
     return printable(" ".join(words))
 
 
-def _named(value: Any) -> str:
+def _format_field(value: Any) -> str:
     """Format a field of a change for printing: a zone as its name, an ID block as its range, other values as they
     are.
     """

@@ -30,9 +30,9 @@ DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE, AT_RISK = range(6)
 EXIT_STATUSES = """\
 exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
 (repeat the command with the --key in the message)"""
-_OF_TAIL = ",\n4 the cursor of `change tail` is too old (read all images again)"
-_OF_SERVERS = ",\n5 a server is not safe"
-_OF_DISTRIBUTION = ",\n5 a base image has not reached every zone"
+_TAIL_STATUS = ",\n4 the cursor of `change tail` is too old (read all images again)"
+_SERVERS_STATUS = ",\n5 a server is not safe"
+_DISTRIBUTION_STATUS = ",\n5 a base image has not reached every zone"
 Commands = Any
 """The type of the object that argparse's `add_subparsers` returns. argparse has no public name for it."""
 
@@ -43,9 +43,9 @@ class WrongUsage(Exception):
 
 def explained(examples: str) -> dict[str, Any]:
     """Return the keyword arguments for an argparse parser whose help ends with `examples` and the exit statuses."""
-    statuses = EXIT_STATUSES + (_OF_TAIL if "change tail" in examples else "")
-    statuses += _OF_SERVERS if re.search("server (list|show)", examples) else ""
-    statuses += _OF_DISTRIBUTION if "image distribution" in examples else ""
+    statuses = EXIT_STATUSES + (_TAIL_STATUS if "change tail" in examples else "")
+    statuses += _SERVERS_STATUS if re.search("server (list|show)", examples) else ""
+    statuses += _DISTRIBUTION_STATUS if "image distribution" in examples else ""
     return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
 
 
@@ -54,8 +54,8 @@ class _Verb(argparse.ArgumentParser):
 
     def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
         # An example may continue in lines that are indented further.
-        each = re.findall(r"^  \S.*\n(?:   .*\n)*", examples, re.MULTILINE)
-        own = "".join(example for example in each if example.strip().startswith(prog))
+        all_examples = re.findall(r"^  \S.*\n(?:   .*\n)*", examples, re.MULTILINE)
+        own = "".join(example for example in all_examples if example.strip().startswith(prog))
         super().__init__(prog=prog, **{**explained(own), **options})
 
 

@@ -33,14 +33,14 @@ def add(commands: Commands) -> None:
 
 def _digest(arguments: argparse.Namespace) -> int:
     answers = ask(arguments, lambda client: client.each("GET", "digest"))
-    away = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
+    failures = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
     if arguments.json:
         print_json({url: _document(answer) for url, answer in answers.items()})
     else:
         _show(answers)
-        for error in away:
+        for error in failures:
             print(error.message)
-    return FAILED if away else DONE
+    return FAILED if failures else DONE
 
 
 def _document(answer: dict[str, Any] | errors.RegistryError) -> dict[str, Any]:

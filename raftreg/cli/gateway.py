@@ -50,7 +50,7 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 async def _invite(registry: Client, authority: certificates.Authority, name: str, zone: str) -> Token:
-    _check_place(await registry.zones(), name, zone)
+    _check_name_and_zone(await registry.zones(), name, zone)
     urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
     made = certificates.make(authority, Subject(name, "gateway", zone))
     invitation = GatewayInvitation(
@@ -64,7 +64,7 @@ async def _invite(registry: Client, authority: certificates.Authority, name: str
     return await joining.leave(registry, Token.make(authority, urls), invitation)
 
 
-def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
+def _check_name_and_zone(zones: dict[str, Zone], name: str, zone: str) -> None:
     """Check that a gateway with this name may join the zone, and warn if the zone already has a gateway.
 
     Raises InitError if the name is used in another zone, or if the zone is retired.
@@ -76,7 +76,9 @@ def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
         return
     if "retired" in zones[zone]:
         raise InitError(f"zone {zone} is retired, and its name can't be used again; choose another one")
-    if known := ", ".join(sorted(other for other, one in zones[zone]["gateways"].items() if not one.get("revoked"))):
+    if known := ", ".join(
+        sorted(other for other, gateway in zones[zone]["gateways"].items() if not gateway.get("revoked"))
+    ):
         print(
             f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "
             "Several gateways can serve one zone only as a group: see groups.md in the guide",

@@ -43,7 +43,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 async def _globalize(client: Client, arguments: argparse.Namespace) -> int:
     count = 0
-    async for images in _chosen(client, arguments):
+    async for images in _selected_images(client, arguments):
         operations: list[dict[str, Any]] = [
             {"op": "update_image", "image": {"number": image["number"]}, "set": {"listed_in": None}, "key": new_key()}
             for image in images
@@ -59,7 +59,7 @@ async def _globalize(client: Client, arguments: argparse.Namespace) -> int:
     return count
 
 
-async def _chosen(client: Client, arguments: argparse.Namespace) -> AsyncIterator[list[Image]]:
+async def _selected_images(client: Client, arguments: argparse.Namespace) -> AsyncIterator[list[Image]]:
     if arguments.images:
         for image in [await client.get_image(name) for name in arguments.images]:
             yield [image]

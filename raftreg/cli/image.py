@@ -239,10 +239,12 @@ def _update(arguments: argparse.Namespace) -> int:
         raise WrongUsage("there is nothing to change; use for example --name NAME (raftreg image update --help)")
     if arguments.key is not None and (arguments.tag or arguments.remove_tag):
         raise WrongUsage("a change of tags can't be repeated with --key; repeat it without")
-    return _print(arguments, ask(arguments, lambda client: _updated(client, arguments, wanted, unset)))
+    return _print(arguments, ask(arguments, lambda client: _send_update(client, arguments, wanted, unset)))
 
 
-async def _updated(client: Client, arguments: argparse.Namespace, wanted: dict[str, Any], unset: list[str]) -> Image:
+async def _send_update(
+    client: Client, arguments: argparse.Namespace, wanted: dict[str, Any], unset: list[str]
+) -> Image:
     """Update the image and return it. To change tags, the image is read first, since the API replaces them all."""
     base_version = arguments.base_version
     tags = bool(arguments.tag or arguments.remove_tag)

@@ -25,7 +25,9 @@ def sections() -> list[Section]:
     """Return the reference documentation of raftreg.toml, with one section for each TOML table."""
     top, *others = sections_of(PeerConfig)
     # `raftreg.config.load` supplies this default.
-    entries = [replace(one, required=False, default='"."') if one.name == "data_dir" else one for one in top.entries]
+    entries = [
+        replace(entry, required=False, default='"."') if entry.name == "data_dir" else entry for entry in top.entries
+    ]
     return [replace(top, entries=entries), *others]
 
 

@@ -98,7 +98,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except WrongUsage as error:
         return _fail(str(error), WRONG_USAGE)
     except errors.RegistryError as error:
-        return _refused(error, takes_key="key" in arguments)
+        return _report_registry_error(error, takes_key="key" in arguments)
     except KeyboardInterrupt:
         return FAILED
 
@@ -108,7 +108,7 @@ def _fail(message: str, status: int = FAILED) -> int:
     return status
 
 
-def _refused(error: errors.RegistryError, *, takes_key: bool) -> int:
+def _report_registry_error(error: errors.RegistryError, *, takes_key: bool) -> int:
     message = f"{error.message} [{error.code}]"
     if isinstance(error, errors.Unreachable):
         message += "; if the registry's peers have other addresses now, name one with --endpoint"

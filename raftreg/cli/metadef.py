@@ -56,7 +56,7 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda client: client.metadefs())
+    metadefs = ask(arguments, lambda client: client.metadefs())
     counted = ("properties", "objects", "tags")
     rows = [
         {
@@ -64,9 +64,9 @@ def _list(arguments: argparse.Namespace) -> int:
             "visibility": metadef["definition"].get("visibility", "private"),
             **{part: len(metadef["definition"].get(part, ())) for part in counted},
         }
-        for name, metadef in found.items()
+        for name, metadef in metadefs.items()
     ]
-    return print_result(arguments, found, rows_table(_COLUMNS, rows))
+    return print_result(arguments, metadefs, rows_table(_COLUMNS, rows))
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -87,13 +87,15 @@ def _delete(arguments: argparse.Namespace) -> int:
 def _load(arguments: argparse.Namespace) -> int:
     with mistakes.printed("raftreg"):
         definitions = _read(arguments.paths)
-    done = ask(arguments, lambda client: _loaded(client, definitions, replace=arguments.replace))
+    done = ask(arguments, lambda client: _store_definitions(client, definitions, replace=arguments.replace))
     outcomes = [f"{name}: {outcome}" for name, outcome in done.items()]
     kept = "namespaces that were kept differ from their files; --replace replaces them"
     return print_result(arguments, done, *outcomes, kept if "kept" in done.values() else None)
 
 
-async def _loaded(client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool) -> dict[str, str]:
+async def _store_definitions(
+    client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool
+) -> dict[str, str]:
     """Store the definitions in the registry; return "created", "replaced", "unchanged" or "kept" for each namespace."""
     known = await client.metadefs()
     done = {}
@@ -109,7 +111,7 @@ async def _loaded(client: Client, definitions: dict[str, dict[str, Any]], *, rep
 
 def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
     """Return the definitions of all files by namespace. Raises WrongUsage, which names the file."""
-    found: dict[str, dict[str, Any]] = {}
+    definitions: dict[str, dict[str, Any]] = {}
     for path in paths:
         files = sorted(path.glob("*.json")) if path.is_dir() else [path]
         if not files:
@@ -119,10 +121,10 @@ def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
                 name, definition = _read_file(file)
             except mistakes.ConfigError as error:
                 raise WrongUsage(*error.args) from None
-            if name in found:
+            if name in definitions:
                 raise WrongUsage(f"{file}: another file has the namespace {name} too")
-            found[name] = definition
-    return found
+            definitions[name] = definition
+    return definitions
 
 
 def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
@@ -130,7 +132,7 @@ def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
     document = typed_files.parse_json(text, file)
     with mistakes.in_file(file, lambda: typed_files.json_lines(text)):
         try:
-            name, definition = _parsed(document)
+            name, definition = _parse_definition(document)
         except (ValueError, RecursionError, Invalid) as error:
             raise mistakes.ConfigError(f"this is not a metadata definition: {error}") from None
         typed_files.check_value("namespace", name)
@@ -139,21 +141,21 @@ def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
     return name, definition
 
 
-def _parsed(document: Any) -> tuple[str, dict[str, Any]]:
+def _parse_definition(document: Any) -> tuple[str, dict[str, Any]]:
     """Validate the JSON document of a metadata definition; return its namespace and definition. Raises Invalid."""
     if not isinstance(document, dict):
         raise Invalid("it must be a JSON object")
-    definition = {"visibility": "public", **_written(document)}
+    definition = {"visibility": "public", **_writable_fields(document)}
     for part in ("objects", "tags", "resource_type_associations"):
         if isinstance(definition.get(part), list):
-            definition[part] = [_written(item) for item in definition[part]]
+            definition[part] = [_writable_fields(item) for item in definition[part]]
     name = definition.pop("namespace", None)
     check_name(name, "namespace")
     check_definition(definition, name)
     return name, definition
 
 
-def _written(value: Any) -> Any:
+def _writable_fields(value: Any) -> Any:
     """Return a dictionary without its read-only and null fields. Any other value is returned unchanged."""
     if not isinstance(value, dict):
         return value

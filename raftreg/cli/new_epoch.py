@@ -119,7 +119,7 @@ def finish(
     if first.settings.declared:
         print(f"  move the stores of all other peers away, then start {', '.join(first.settings.cluster_peers)}")
     elif len(peers) > 1:
-        _grow(arguments, first, identity, peers, others)
+        _add_voters(arguments, first, identity, peers, others)
     else:
         print(f"  start it with: raftreg serve {first.file.parent}")
         print("  add voters with: raftreg peer add")
@@ -127,7 +127,7 @@ def finish(
     print(f"  write this down: a later restore in new directories needs --epoch {identity.epoch + recovery.EPOCH_STEP}")
 
 
-def _grow(
+def _add_voters(
     arguments: argparse.Namespace,
     first: Configured,
     identity: Identity,
@@ -140,18 +140,20 @@ def _grow(
         print(f"  {line}")
     origin = recovery.origin_of(identity)
     change = voter_change.plan(directory, peers, origin)
-    with_it = {settings.data_dir for settings in change.local}
+    local_directories = {settings.data_dir for settings in change.local}
     elsewhere = [
-        voter_change.plan(one.file.parent, peers, origin) for one in others if one.settings.data_dir not in with_it
+        voter_change.plan(other.file.parent, peers, origin)
+        for other in others
+        if other.settings.data_dir not in local_directories
     ]
     if not arguments.offline:
         voter_change.refuse_answering(change)
     # Change the peer with the state last: until then, running the command again completes the change.
-    for each in elsewhere:
-        voter_change.carry_out(each)
+    for plan in elsewhere:
+        voter_change.carry_out(plan)
     made = voter_change.carry_out(change)
-    stored = [one for each in (change, *elsewhere) for one in each.stored]
-    empty = [one for each in (change, *elsewhere) for one in each.empty]
+    stored = [voter for plan in (change, *elsewhere) for voter in plan.stored]
+    empty = [voter for plan in (change, *elsewhere) for voter in plan.empty]
     for line in peer.report(dataclasses.replace(change, stored=stored, empty=empty), made, is_recovery=True):
         print(line)
 

@@ -17,7 +17,7 @@ from raftreg.offline.init import ClusterIdentity, InitError, PlannedObserver
 from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.identity import has_store, read_identity
 
-_ASK_S = 1.0
+_REQUEST_DEADLINE_S = 1.0
 _EXAMPLES = """\
   raftreg observer add /srv/registry ams=192.0.2.7:9591
                                                    then copy /srv/registry/ams there, and start it with
@@ -79,13 +79,18 @@ def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, s
     async def ask() -> dict[str, dict[str, str]]:
         learnt = directory / LEARNT
         tls = certificates.api_client_context(files) if files else None
-        async with Client(known.api_peers, ssl=tls, learnt=learnt, deadline_s=_ASK_S, adaptive=True) as registry:
+        async with Client(
+            known.api_peers, ssl=tls, learnt=learnt, deadline_s=_REQUEST_DEADLINE_S, adaptive=True
+        ) as registry:
             voters = {name: voter for name, voter in (await registry.voters()).items() if voter["votes"]}
-            found = {name: {"raft": voter["raft"], "api": voter["api"]} for name, voter in voters.items()}
-            for name in found.keys() & known.raft_peers.keys() - registry.moved:
+            addresses = {name: {"raft": voter["raft"], "api": voter["api"]} for name, voter in voters.items()}
+            for name in addresses.keys() & known.raft_peers.keys() - registry.moved:
                 # A configured address may be that of a proxy.
-                found[name] = {"raft": known.raft_peers[name], "api": known.api_peers.get(name, found[name]["api"])}
-            return found
+                addresses[name] = {
+                    "raft": known.raft_peers[name],
+                    "api": known.api_peers.get(name, addresses[name]["api"]),
+                }
+            return addresses
 
     try:
         return asyncio.run(ask()) if files is not None else {}
@@ -103,10 +108,10 @@ def _is_made(directory: Path, planned: PlannedObserver, raft_peers: dict[str, st
     """Return whether an earlier run has already created this observer completely, and it has never been started."""
     if not (directory / config.FILE_NAME).is_file():
         return False
-    one = stored_peer.configured(directory)
-    settings = one.settings
+    configured = stored_peer.configured(directory)
+    settings = configured.settings
     same = (settings.observer, settings.api_listen, settings.raft_peers) == (True, planned.api, raft_peers)
-    return same and one.has_store and stored_peer.read(one).last == (0, 0)
+    return same and configured.has_store and stored_peer.read(configured).last == (0, 0)
 
 
 def _check(directory: Path, planned: PlannedObserver, raft_peers: dict[str, str]) -> None:
@@ -128,17 +133,17 @@ def _identity(
     That store may be the copy that `raftreg init` has left, which knows of no later restore.
     """
     files = operator_files(directory)
-    found = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None
-    if files is not None and (may_run or found is None):
+    stored = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None
+    if files is not None and (may_run or stored is None):
         try:
             return init.fetch_identity(list(api_peers.values()), certificates.api_client_context(files))
         except InitError:
-            if found is None:
+            if stored is None:
                 raise
-    if found is None:
+    if stored is None:
         raise InitError(f"{directory} has neither a voter's store nor an operator's certificate for a running voter")
     return ClusterIdentity(
-        found.cluster_id, found.epoch, found.membership_generation, found.previous_peers, found.peers
+        stored.cluster_id, stored.epoch, stored.membership_generation, stored.previous_peers, stored.peers
     )
 
 

@@ -90,9 +90,9 @@ class _FormerReplace(argparse.Action):
     Release 32406e3 had that command under the name `peer replace`.
     """
 
-    def __call__(self, parser: argparse.ArgumentParser, found: Any, value: Any, _flag: str | None = None) -> None:
-        setattr(found, self.dest, {"peer": [*found.peer, value], "after": value, "offline": True}[self.dest])
-        found.run = _former_replace
+    def __call__(self, parser: argparse.ArgumentParser, namespace: Any, value: Any, _flag: str | None = None) -> None:
+        setattr(namespace, self.dest, {"peer": [*namespace.peer, value], "after": value, "offline": True}[self.dest])
+        namespace.run = _former_replace
         for action in parser._actions:
             action.required = False
 
@@ -175,13 +175,13 @@ def _row(name: str | None, **values: Any) -> dict[str, Any]:
 def _stored_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     path = config_path(arguments)
     rows = []
-    for one in stored_peer.below(path) or [stored_peer.configured(path)]:
-        name = one.settings.name
-        settings = one.settings
+    for configured in stored_peer.below(path) or [stored_peer.configured(path)]:
+        name = configured.settings.name
+        settings = configured.settings
         # An observer has no address for other peers, and is not in its own list.
         addresses = {"raft": settings.raft_peers.get(name), "api": settings.api_peers.get(name, settings.api_listen)}
-        if one.has_store:
-            rows.append(_stored_row(stored_peer.read(one), addresses))
+        if configured.has_store:
+            rows.append(_stored_row(stored_peer.read(configured), addresses))
         else:
             rows.append(_row(name, **addresses, note=f"{settings.data_dir} has no store"))
     return rows

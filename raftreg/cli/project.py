@@ -105,7 +105,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 def _usage(arguments: argparse.Namespace) -> int:
     zone = arguments.zone
-    rows = ask(arguments, lambda client: _of_all_zones(client) if zone is None else _of_zone(client, zone))
+    rows = ask(arguments, lambda client: _usage_in_all_zones(client) if zone is None else _usage_in_zone(client, zone))
     largest = sorted(rows, key=lambda row: (-row["bytes"], -row["images"]))[: arguments.limit]
     return print_result(arguments, {"projects": largest}, rows_table(("project", "images", "bytes"), largest))
 
@@ -119,7 +119,7 @@ async def _pages(client: Client) -> AsyncIterator[list[Project]]:
             return
 
 
-async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
+async def _usage_in_all_zones(client: Client) -> list[dict[str, Any]]:
     return [
         {"project": row["project"], "images": row["images"], "bytes": row["bytes"]}
         async for page in _pages(client)
@@ -127,7 +127,7 @@ async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
     ]
 
 
-async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
+async def _usage_in_zone(client: Client, zone: str) -> list[dict[str, Any]]:
     """Return the number and size of each project's images with data in a zone. Raises NotFound for an unknown zone."""
     await client.zone(zone)
     images: Counter[str | None] = Counter()
@@ -136,7 +136,7 @@ async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
     while True:
         page = await client.list_images(data_zone=zone, marker=marker, limit=_PAGE_ROWS)
         for image in page["images"]:
-            copies = sum(at["zone"] == zone and at["status"] == "active" for at in image["locations"])
+            copies = sum(location["zone"] == zone and location["status"] == "active" for location in image["locations"])
             images[image["owner"]] += 1
             sizes[image["owner"]] += copies * (image["size"] or 0)
         if (marker := page["next"]) is None:
@@ -144,12 +144,12 @@ async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    project = ask(arguments, lambda client: _named(client, arguments.project))
+    project = ask(arguments, lambda client: _find_project(client, arguments.project))
     table = fields_table({name: "no limit" if value is None else value for name, value in project.items()})
     return print_result(arguments, project, table)
 
 
-async def _named(client: Client, typed: str, *, exact: bool = False) -> Project:
+async def _find_project(client: Client, typed: str, *, exact: bool = False) -> Project:
     """Return the project whose ID the user has typed.
 
     Spaces, capitals and dashes in the ID are normalized, unless `exact` is set or the registry knows the ID as typed.
@@ -163,7 +163,7 @@ async def _named(client: Client, typed: str, *, exact: bool = False) -> Project:
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.images is None and arguments.bytes is None:
         raise WrongUsage("set a limit with --images or --bytes")
-    done = ask(arguments, lambda client: _changed(client, arguments))
+    done = ask(arguments, lambda client: _set_quota(client, arguments))
     name = quoted(done["project"])
     lines = []
     if done["project"] != arguments.project:
@@ -183,15 +183,15 @@ def _amount(what: str, number: int | None) -> str:
     return counted(number, "image") if what == "images" else size_in_words(number)
 
 
-async def _changed(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
+async def _set_quota(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
     """Set a project's quota, unless --dry-run is given, and return the old and new limits with any warnings.
 
     The API replaces both limits, so the project is read first.
     """
-    before = await _named(client, arguments.project, exact=arguments.exact)
+    before = await _find_project(client, arguments.project, exact=arguments.exact)
     name = before["project"]
-    images_max = _chosen(arguments.images, before["images_max"])
-    bytes_max = _chosen(arguments.bytes, before["bytes_max"])
+    images_max = _new_limit(arguments.images, before["images_max"])
+    bytes_max = _new_limit(arguments.bytes, before["bytes_max"])
     warnings = [] if before["images"] else [f"project {quoted(name)} owns no image{await _advice(client, name)}"]
     after: dict[str, Any] = {**before, "images_max": images_max, "bytes_max": bytes_max}
     if not arguments.dry_run:
@@ -220,7 +220,7 @@ async def _advice(client: Client, typed: str) -> str:
     return "" if keystone_form(typed) else ". If that is its name, `openstack project show NAME` prints its ID"
 
 
-def _chosen(limit: int | str | None, before: int | None) -> int | None:
+def _new_limit(limit: int | str | None, before: int | None) -> int | None:
     if limit is None:
         return before
     return limit if isinstance(limit, int) else None

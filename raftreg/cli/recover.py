@@ -64,17 +64,23 @@ def _recover(arguments: argparse.Namespace) -> int:
 
 
 def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers: list[PlannedPeer]) -> Identity:
-    found = recovery.survivor(configured)
-    if recovery.is_begun(found, [peer.name for peer in peers]) and arguments.epoch in (None, found.identity.epoch):
-        return new_epoch.resumed(arguments, found)
+    survivor = recovery.survivor(configured)
+    if recovery.is_begun(survivor, [peer.name for peer in peers]) and arguments.epoch in (
+        None,
+        survivor.identity.epoch,
+    ):
+        return new_epoch.resumed(arguments, survivor)
     if not arguments.offline:
         recovery.refuse_answering(
-            configured.settings, [address for at in found.addresses.values() for address in at if address]
+            configured.settings,
+            [address for addresses in survivor.addresses.values() for address in addresses if address],
         )
-    print(f"epoch {found.identity.epoch} of cluster {found.identity.cluster_id} ends here:")
-    head = recovery.head_of(found)
-    for line in recovery.losses(found) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
+    print(f"epoch {survivor.identity.epoch} of cluster {survivor.identity.cluster_id} ends here:")
+    head = recovery.head_of(survivor)
+    for line in recovery.losses(survivor) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
         print(f"  {line}")
-    epoch = new_epoch.announce(arguments, [configured], found.identity.cluster_id, found.identity.epoch, head.next_id)
-    new_epoch.confirm(arguments, found.identity.cluster_id)
+    epoch = new_epoch.announce(
+        arguments, [configured], survivor.identity.cluster_id, survivor.identity.epoch, head.next_id
+    )
+    new_epoch.confirm(arguments, survivor.identity.cluster_id)
     return recovery.from_survivor(configured, id_floor=arguments.id_floor, now_us=new_epoch.now_us(), epoch=epoch)

@@ -62,22 +62,24 @@ def restore(arguments: argparse.Namespace, file: Path, directories: Sequence[Pat
     _check_directories(first, others)
     peers = [init.parse_peer(text) for text in arguments.peer]
     if not peers and others:
-        peers = [recovery.planned(one.settings) for one in (first, *others)]
+        peers = [recovery.planned(configured.settings) for configured in (first, *others)]
     new_epoch.check(arguments, first, peers)
-    for one in others:
-        if one.settings.name not in {peer.name for peer in peers}:
-            raise InitError(f"--peer must also list {one.settings.name}, whose directory is {one.file.parent}")
-    identity = _first(arguments, first, others, file, [peer.name for peer in peers])
+    for configured in others:
+        if configured.settings.name not in {peer.name for peer in peers}:
+            raise InitError(
+                f"--peer must also list {configured.settings.name}, whose directory is {configured.file.parent}"
+            )
+    identity = _restore_first_peer(arguments, first, others, file, [peer.name for peer in peers])
     new_epoch.finish(arguments, first, identity, peers, others)
     return DONE
 
 
 def _check_directories(first: Configured, others: Sequence[Configured]) -> None:
     seen: dict[str, Path] = {}
-    for one in (first, *others):
-        name = one.settings.name
-        directory = one.file.parent
-        if one.settings.observer:
+    for configured in (first, *others):
+        name = configured.settings.name
+        directory = configured.file.parent
+        if configured.settings.observer:
             raise InitError(
                 f"{directory} belongs to an observer: restore the voters first, then put their addresses into its "
                 "configuration and run `raftreg rejoin --replace` there"
@@ -85,26 +87,26 @@ def _check_directories(first: Configured, others: Sequence[Configured]) -> None:
         if name in seen:
             raise InitError(f"{seen[name]} and {directory} both belong to peer {name}; use one of them")
         seen[name] = directory
-        if one.settings.tls.ca.read_bytes() != first.settings.tls.ca.read_bytes():
+        if configured.settings.tls.ca.read_bytes() != first.settings.tls.ca.read_bytes():
             raise InitError(f"the certificates in {directory} and {first.file.parent} are from different clusters")
 
 
-def _first(
+def _restore_first_peer(
     arguments: argparse.Namespace, first: Configured, others: Sequence[Configured], file: Path, voters: Sequence[str]
 ) -> Identity:
     """Create the first peer's database from the backup, unless an earlier run has done so; return its identity."""
     if first.has_store:
-        found = stored_peer.read(first)
-        if recovery.is_begun(found, voters) and not stored_peer.in_use(first.settings.data_dir):
+        stored = stored_peer.read(first)
+        if recovery.is_begun(stored, voters) and not stored_peer.in_use(first.settings.data_dir):
             with Backup(file) as backup:
-                is_same = recovery.is_from(found, backup.label, arguments.epoch)
+                is_same = recovery.is_from(stored, backup.label, arguments.epoch)
             if is_same:
-                return new_epoch.resumed(arguments, found)
-    for one in (first, *others):
-        if one.has_store:
+                return new_epoch.resumed(arguments, stored)
+    for peer in (first, *others):
+        if peer.has_store:
             raise InitError(
-                f"{one.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
-                f"store away: only {store_path(one.settings.data_dir)}, since the restore reads the files beside it"
+                f"{peer.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
+                f"store away: only {store_path(peer.settings.data_dir)}, since the restore reads the files beside it"
             )
     label, rows, lacking = verified(file)
     if not arguments.offline:

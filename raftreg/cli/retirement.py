@@ -127,7 +127,7 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     else:
         with bar("other zones register the images that they hold"):
             report["unregistered"] = await unregistered.awaited(client, name)
-    parts = await _fill(client, report)
+    parts = await _add_image_effects(client, report)
     with suppress(errors.LevelNotInForce, errors.NotFound):
         report["held_by"] = held_by = await _holders(client, report)
         holders = {holder for names in held_by.values() for holder in names}
@@ -164,7 +164,7 @@ def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None
     return None
 
 
-async def _fill(client: Client, report: Report) -> int:
+async def _add_image_effects(client: Client, report: Report) -> int:
     """Add all pages of the registry's retirement preview to `report`, and return the number of pages."""
     first: int | None = 1
     parts = 0
@@ -227,18 +227,20 @@ def _print_servers(report: Report) -> None:
     if servers is None:
         print("which servers are recoverable is unknown below feature level 5")
         return
-    exempt = sum(one["state"] in EXEMPT and not one["restorable"] for one in servers)
-    servers = [one for one in servers if one["state"] not in EXEMPT or one["restorable"]]
-    without_backup = sum(not (one["newest"] or one["copy"]) for one in servers)
-    back = [one for one in servers if one["restorable"]]
-    oldest = f", the oldest from {age(max(one['age_s'] or 0 for one in back))} ago" if back else ""
-    if worse := [one for one in servers if one["notes"] or not is_current(one)]:
+    exempt = sum(server["state"] in EXEMPT and not server["restorable"] for server in servers)
+    servers = [server for server in servers if server["state"] not in EXEMPT or server["restorable"]]
+    without_backup = sum(not (server["newest"] or server["copy"]) for server in servers)
+    restorable = [server for server in servers if server["restorable"]]
+    oldest = f", the oldest from {age(max(server['age_s'] or 0 for server in restorable))} ago" if restorable else ""
+    if problematic := [server for server in servers if server["notes"] or not is_current(server)]:
         print("These servers are not recoverable, or not from their newest backup, or have a note:")
-        print_table(servers_table(sorted(worse, key=lambda one: one["restorable"])[:_SERVERS_SHOWN_MAX]))
+        print_table(servers_table(sorted(problematic, key=lambda server: server["restorable"])[:_SERVERS_SHOWN_MAX]))
     if servers:
         print(f"`raftreg server list --zone {zone}` lists all, and `raftreg server show ID` shows the recovery point.")
-    print(f"servers of {zone} that can be restored in another zone: {len(back)}{oldest}")
-    print(f"servers of {zone} that have backups but can't be restored: {len(servers) - len(back) - without_backup}")
+    print(f"servers of {zone} that can be restored in another zone: {len(restorable)}{oldest}")
+    print(
+        f"servers of {zone} that have backups but can't be restored: {len(servers) - len(restorable) - without_backup}"
+    )
     if without_backup:
         print(f"servers of {zone} without a usable backup: {without_backup}")
     if exempt:

@@ -97,7 +97,7 @@ def add(commands: Commands) -> None:
     option(
         "--keep",
         dest="keep_s",
-        type=_delay_s,
+        type=_retention_s,
         metavar="TIME",
         help="retention period of a copy after its image is deleted: 12h, 7d",
     )
@@ -127,7 +127,7 @@ def add(commands: Commands) -> None:
         add_key(command)
 
 
-def _delay_s(text: str) -> int:
+def _retention_s(text: str) -> int:
     """Parse the retention period of --keep into seconds, for argparse.
 
     Any value but 0 needs a unit: other backup tools read `--keep 7` as seven backups, and seven seconds protect
@@ -179,9 +179,9 @@ async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, A
         warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
     counts = {}
     if not arguments.no_count:
-        slips = Slips(rule)
-        counts = await rule_cover.count_cover(client, old, rule, [*rules.values()], slips.see)
-        warnings += slips.warnings()
+        checker = Slips(rule)
+        counts = await rule_cover.count_cover(client, old, rule, [*rules.values()], checker.see)
+        warnings += checker.warnings()
     return await _write(client, arguments, old, rule) | counts | {"notes": notes, "warnings": warnings}
 
 
@@ -284,32 +284,36 @@ def _age(seconds: float) -> str:
 
 
 def _missing(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
+    report = ask(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
     rows = [
         row
         | {"since": moment(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
         | {"waits_for": " ".join(row["waits_for"]) or "a further zone"}
-        for row in found["images"]
+        for row in report["images"]
     ]
     table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
-    more = "There are more: raise --limit." if found["more"] else None
-    applying = _APPLYING if found["applying"] else None
-    return print_result(arguments, found, table, more, *away_lines(found["zones_away"]), applying)
+    more = "There are more: raise --limit." if report["more"] else None
+    applying = _APPLYING if report["applying"] else None
+    return print_result(arguments, report, table, more, *away_lines(report["zones_away"]), applying)
 
 
 async def _first_missing(client: Client, name: str, limit: int) -> dict[str, Any]:
     report = await _report(client, name)
-    found = {"images": [], "more": False, "applying": report["applying"], "zones_away": report["zones_away"]}
+    result = {"images": [], "more": False, "applying": report["applying"], "zones_away": report["zones_away"]}
     async for image in client.missing_copies(name):
-        if len(found["images"]) == limit:
-            return found | {"more": True}
-        found["images"].append(_row(image, name))
-    return found
+        if len(result["images"]) == limit:
+            return result | {"more": True}
+        result["images"].append(_row(image, name))
+    return result
 
 
 def _row(image: Image, rule: str) -> dict[str, Any]:
-    named = {at["zone"] for at in image["locations"] if at["zone"]} | image["replication"]["zones"].keys()
-    holders = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
+    named = {location["zone"] for location in image["locations"] if location["zone"]} | image["replication"][
+        "zones"
+    ].keys()
+    holders = {
+        location["zone"] for location in image["locations"] if location["zone"] and location["status"] == "active"
+    }
     return {
         "uuid": image["uuid"],
         "number": image["number"],

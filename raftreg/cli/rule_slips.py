@@ -36,7 +36,7 @@ _SWAPPED = "--from and --to the other way round"
 _ATTRIBUTE_ADVICE = "Rules can't select by attributes: give the images a tag, and use --tag"
 
 
-def _bare(text: str) -> str:
+def _normalize(text: str) -> str:
     return text.strip("'\"“”‘’` ").lower()
 
 
@@ -49,7 +49,7 @@ class Slips:
     def __init__(self, rule: Rule) -> None:
         self._rule = rule
         self._unmatched = set(selectors(rule))
-        self._words = {_bare(word) for _, *texts in self._unmatched for text in texts for word in _words_in(text)}
+        self._words = {_normalize(word) for _, *texts in self._unmatched for text in texts for word in _words_in(text)}
         # The values seen in images, by flag and property name. Each maps to a project ID, which resolves project names.
         self._known: dict[tuple[str, str], dict[str, str | None]] = {}
         self._relaxed = dict(_relaxed(rule))
@@ -61,7 +61,7 @@ class Slips:
     def see(self, image: Image, is_covered: bool) -> None:
         origin = recovery_points.origin(image)
         if self._unmatched:
-            for fact in _facts(image, origin):
+            for fact in _matching_options(image, origin):
                 self._unmatched.discard(cast(Option, fact))
                 self._remember(*fact, image)
         self._covers_any |= is_covered
@@ -88,24 +88,24 @@ class Slips:
             values[value] = project_of(image)
 
     def warnings(self) -> list[str]:
-        found = [
+        messages = [
             f"{option} matches no active image{self._advice(option)}"
             for option in selectors(self._rule)
             if option in self._unmatched
         ]
-        if not self._covers_any and not found and self._remedies:
-            found.append(f"the rule covers no image, although each option matches some. {self._why_none()}")
+        if not self._covers_any and not messages and self._remedies:
+            messages.append(f"the rule covers no image, although each option matches some. {self._why_none()}")
         elif not self._covers_any and _SWAPPED in self._remedies:
-            found.append(f"the rule covers no image. {self._why_none()}")
-        elif not self._covers_any and not found:
-            found.append("the rule covers no image: no active image matches all of its options")
+            messages.append(f"the rule covers no image. {self._why_none()}")
+        elif not self._covers_any and not messages:
+            messages.append("the rule covers no image: no active image matches all of its options")
         for (project, owner), images in self._of_other_owners.items():
-            found.append(
+            messages.append(
                 f"--project {quoted(project)} leaves out {counted(images, 'image')} that project {quoted(owner)} owns, "
                 "as when an administrator backs up its servers. Add that project, or set a second rule with "
                 f"{Option('--property', 'owner_id', project)}"
             )
-        return found
+        return messages
 
     def _why_none(self) -> str:
         if _SWAPPED in self._remedies:
@@ -118,30 +118,36 @@ class Slips:
     def _advice(self, option: Option) -> str:
         """Return a hint, such as "Did you mean ...?", to append to the warning that an option matches no image."""
         flag, name, value = option
-        word = _bare(value)
-        key = _bare(name)
-        own = self._values(flag, name)
+        word = _normalize(value)
+        key = _normalize(name)
+        known_values = self._values(flag, name)
         if flag != "--from" and (options := as_meant(option)) != [option]:
             return f". Did you mean {' '.join(map(str, options))}?"
         if flag == "--project" and (project := self._project_named(word, 1)):
             return f": that is a project's name. Did you mean {project}?"
-        if same := [known for known in own if known.lower() == word]:
+        if same := [known for known in known_values if known.lower() == word]:
             return f". Did you mean {Option(flag, name, same[0])}?"
-        if flag == "--property" and not own:
+        if flag == "--property" and not known_values:
             if key in _NO_PROPERTIES:
                 return f": {key} is an attribute, not a property. {_ATTRIBUTE_ADVICE}"
             if other := next((other for other, names in _FLAGS.items() if key in names), None):
                 project = self._project_named(word, 1) if other == "--project" else None
                 return f": {key} is not a property. Did you mean {project or Option(other, '', value)}?"
         parts = re.split(r"\s*[,;|]\s*", word)
-        if flag == "--property" and len(parts) > 1 and own.keys() & parts:
+        if flag == "--property" and len(parts) > 1 and known_values.keys() & parts:
             return ": a rule takes one value of a property. Set a rule for each"
         if meant := self._nearest(option):
             is_pattern = re.search(r"[*?%]", value) is not None
             return f"{': rules have no wildcards' if is_pattern else ''}. Did you mean {meant}?"
-        if attribute := next((one for one in _ATTRIBUTES if word in map(str.lower, self._values("", one))), None):
+        if attribute := next(
+            (candidate for candidate in _ATTRIBUTES if word in map(str.lower, self._values("", candidate))), None
+        ):
             return f": that is a value of the attribute {attribute}. {_ATTRIBUTE_ADVICE}"
-        return f". Images have {listed([*map(quoted, own)][:_EXAMPLES_MAX], 'or')}, for example" if own else ""
+        return (
+            f". Images have {listed([*map(quoted, known_values)][:_EXAMPLES_MAX], 'or')}, for example"
+            if known_values
+            else ""
+        )
 
     def _values(self, flag: str, name: str = "") -> dict[str, str | None]:
         return self._known.get((flag, name), {})
@@ -162,8 +168,8 @@ class Slips:
         It prefers the same value under a similar property name, then under any flag or name, then a similar value.
         """
         flag = option.flag
-        name = _bare(option.name)
-        word = _bare(option.value)
+        name = _normalize(option.name)
+        word = _normalize(option.value)
         names = [known for kind, known in self._known if kind == "--property"]
         pair = re.fullmatch(r"(.+?)\s*[=:]\s*(.+)", word) if flag == "--tag" else None
         if pair and pair[1] in names:
@@ -197,7 +203,7 @@ def _words_in(text: str) -> list[str]:
     return [text, *re.split("[=:,;|]", text)]
 
 
-def _facts(image: Image, origin: str | None) -> Iterator[tuple[str, str, str]]:
+def _matching_options(image: Image, origin: str | None) -> Iterator[tuple[str, str, str]]:
     """Yield (flag, name, value) for each rule option that would match the image. Attributes get an empty flag."""
     fields: dict[str, Any] = cast("dict[str, Any]", image)
     for flag, value in (("--from", origin), ("--from", image["home_zone"]), ("--project", image["owner"])):

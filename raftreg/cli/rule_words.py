@@ -67,21 +67,21 @@ def changes(old: Rule, new: Rule) -> list[str]:
 
     Changes in which images the rule covers are not described.
     """
-    found = []
+    sentences = []
     before_s = old.get("keep_s", 0)
     after_s = new.get("keep_s", 0)
     if after_s < before_s:
         now = duration_in_words(after_s) if after_s else "no delay"
-        found.append(
+        sentences.append(
             f"--keep gets shorter: {now} in place of {duration_in_words(before_s)}. Existing copies keep their "
             "retention period."
         )
     ended = [zone for zone in old.get("to_zones", ()) if zone not in new.get("to_zones", ())]
     if "to_zones" in new and ended:
-        found.append(f"It makes no more copies in {listed(ended)}. Existing copies stay.")
+        sentences.append(f"It makes no more copies in {listed(ended)}. Existing copies stay.")
     if new.get("copies", float("inf")) < old.get("copies", 0):
-        found.append(f"Images live in {new['copies']} zones in place of {old['copies']}. Existing copies stay.")
+        sentences.append(f"Images live in {new['copies']} zones in place of {old['copies']}. Existing copies stay.")
     if old.get("store") != new.get("store"):
-        was, now = (f"the store {one['store']}" if "store" in one else "the default store" for one in (old, new))
-        found.append(f"New copies go to {now} in place of {was}.")
-    return found
+        was, now = (f"the store {rule['store']}" if "store" in rule else "the default store" for rule in (old, new))
+        sentences.append(f"New copies go to {now} in place of {was}.")
+    return sentences

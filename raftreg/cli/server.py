@@ -74,7 +74,7 @@ Take servers that are gone out of the report. Their backups stay. A server retur
 A last copy, which is a deleted backup that another zone keeps, does not stay. Its data are removed after the rule's
 --keep, or at once. So forgetting a server that has one needs --lose-last-copies.
 """
-_FIRST = f"{'state':13} {'age':7} server"
+_FIRST_COLUMN = f"{'state':13} {'age':7} server"
 _FIELDS = ("server", "name", "project", "zone", "state", "reason")
 _STATE_WORDS = f"{', '.join(ALL_STATES)}, or at_risk for all but safe, deleted and excluded"
 _ZONES_SHOWN_MAX = 20
@@ -156,14 +156,14 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
     if len(states) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
         sums = (await client.servers(limit=1))["sums"]
         filters["states"] = [state for state in states if state in (*sums["states"], *sums.get("exempt", ()))] or states
-    found = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
+    merged = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
     while page["next"] is not None:
-        left = 1000 if limit is None else limit - len(found["servers"])
+        left = 1000 if limit is None else limit - len(merged["servers"])
         if left <= 0:
             break
         page = await client.servers(**filters, after=page["next"], limit=min(left, 1000))
-        found["servers"] += page["servers"]
-    return found | {"next": page["next"]}
+        merged["servers"] += page["servers"]
+    return merged | {"next": page["next"]}
 
 
 def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -171,21 +171,21 @@ def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    found = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
-    sums = found["sums"]
-    servers = found["servers"]
+    page = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
+    sums = page["sums"]
+    servers = page["servers"]
     if arguments.states and not servers:
-        of_all = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
-        risk = _risk(of_all, arguments.max_age, accepted=of_all["states"])
+        all_sums = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
+        risk = _risk(all_sums, arguments.max_age, accepted=all_sums["states"])
     else:
         risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
     lost = ask(arguments, unregistered.counts) if risk and not arguments.json else None
     print_result(
         arguments,
-        {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
+        {"servers": servers, "sums": sums, "more": page["next"] is not None, "at_risk": risk},
         servers_table(servers) if servers else None,
-        f"These are the first {len(servers)}: raise --limit for more." if found["next"] else None,
+        f"These are the first {len(servers)}: raise --limit for more." if page["next"] else None,
         *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()),
         summary(sums, is_of_several=len(zones) > 1),
         *unregistered.notes(lost or {}),
@@ -246,18 +246,22 @@ def age(seconds: int) -> str:
 def servers_table(servers: Iterable[ServerReport]) -> Table:
     """Build the table of servers. It has only two columns, so that it is never split and `grep` finds whole entries."""
     rows = []
-    for one in servers:
-        first = f"{one['state']:13} {'-' if one['age_s'] is None else age(one['age_s']):7} {one['server']}"
-        newest = one["newest"]
-        copy = one["copy"]
-        backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
+    for server in servers:
+        first = f"{server['state']:13} {'-' if server['age_s'] is None else age(server['age_s']):7} {server['server']}"
+        newest = server["newest"]
+        copy = server["copy"]
+        backups = f"newest backup {_describe_backup(newest)}" + (
+            "" if _is_same(newest, copy) else f"; copy {_describe_backup(copy)}"
+        )
         backups = backups if newest or copy else "no usable backup"
-        where = f"zone {one['zone']}, project {one['project']}"
-        name = repr(one["name"]) if one["name"] else None
-        drill = f"drill {_drilled(one['drill'])}" if one["drill"] else None
-        details = filter(None, [name, one["reason"], *one["notes"], drill, backups, _scrubbed(one), where])
-        rows.append({_FIRST: first, "details": "; ".join(details)})
-    return rows_table((_FIRST, "details"), rows)
+        where = f"zone {server['zone']}, project {server['project']}"
+        name = repr(server["name"]) if server["name"] else None
+        drill = f"drill {_describe_drill(server['drill'])}" if server["drill"] else None
+        details = filter(
+            None, [name, server["reason"], *server["notes"], drill, backups, _describe_scrubs(server), where]
+        )
+        rows.append({_FIRST_COLUMN: first, "details": "; ".join(details)})
+    return rows_table((_FIRST_COLUMN, "details"), rows)
 
 
 def _is_same(newest: ServerBackup | None, copy: ServerBackup | None) -> bool:
@@ -269,14 +273,14 @@ def is_current(server: ServerReport) -> bool:
     return server["restorable"] and _is_same(server["newest"], server["copy"])
 
 
-def _named(backup: ServerBackup | None) -> str:
+def _describe_backup(backup: ServerBackup | None) -> str:
     if backup is None:
         return "none"
     suffix = " (deleted)" if backup["deleted"] else ""
     return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{suffix}"
 
 
-def _scrubbed(server: ServerReport) -> str:
+def _describe_scrubs(server: ServerReport) -> str:
     """Describe when each data store with the server's copy was last scrubbed; "" if unknown, as with a 0.3.0
     registry.
     """
@@ -287,12 +291,12 @@ def _scrubbed(server: ServerReport) -> str:
     )
 
 
-def _drilled(drill: ServerDrill) -> str:
+def _describe_drill(drill: ServerDrill) -> str:
     when = f"{moment(drill['time'])} in {drill['zone']}"
     return f"passed {when}" if drill["passed"] else f"FAILED {when}: {drill['failure']!r}"
 
 
-async def _found(client: Client, text: str, project: str | None) -> list[ServerReport]:
+async def _find_servers(client: Client, text: str, project: str | None) -> list[ServerReport]:
     """Return the servers whose ID, or else name, is `text`. A search by name reads all servers, as there is no
     index.
     """
@@ -300,10 +304,12 @@ async def _found(client: Client, text: str, project: str | None) -> list[ServerR
         return await client.server(_server_id(text), project=project)
     except errors.NotFound:
         with bar("reading the servers"):
-            named = [one for one in (await collect(client, None, project=project))["servers"] if one["name"] == text]
+            named = [
+                server for server in (await collect(client, None, project=project))["servers"] if server["name"] == text
+            ]
         if not named:
             raise
-    return [found for one in named for found in await client.server(one["server"], project=one["project"])]
+    return [report for server in named for report in await client.server(server["server"], project=server["project"])]
 
 
 def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
@@ -320,29 +326,29 @@ def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    servers = ask(arguments, lambda client: _found(client, arguments.server, arguments.project))
+    servers = ask(arguments, lambda client: _find_servers(client, arguments.server, arguments.project))
     parts: list[Table | str | None] = []
-    for one in servers:
-        copy = one["copy"]
-        drill = one["drill"]
-        fields: dict[str, Any] = {name: value for name, value in one.items() if name in _FIELDS}
+    for server in servers:
+        copy = server["copy"]
+        drill = server["drill"]
+        fields: dict[str, Any] = {name: value for name, value in server.items() if name in _FIELDS}
         fields["recovery point"] = "none" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
-        if copy is not None and not one["restorable"]:
+        if copy is not None and not server["restorable"]:
             fields["recovery point"] += (
-                ", but a restore leaves it out" if one["state"] == "deleted" else ", but not now"
+                ", but a restore leaves it out" if server["state"] == "deleted" else ", but not now"
             )
-        fields["age"] = None if one["age_s"] is None else age(one["age_s"])
-        if (quiesced := one.get("quiesced")) is not None:
+        fields["age"] = None if server["age_s"] is None else age(server["age_s"])
+        if (quiesced := server.get("quiesced")) is not None:
             fields["quiesced"] = "yes" if quiesced else "no: the disks are as after a power failure"
-        fields["last scrub"] = None if copy is None else _scrubbed(one) or "unknown below feature level 6"
-        fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
-        parts += (fields_table(fields), _backups_table(one["backups"]), *map(printable, one["notes"]))
+        fields["last scrub"] = None if copy is None else _describe_scrubs(server) or "unknown below feature level 6"
+        fields["last drill"] = "none" if drill is None else f"{_describe_drill(drill)}, from backup {drill['backup']}"
+        parts += (fields_table(fields), _backups_table(server["backups"]), *map(printable, server["notes"]))
         if copy is not None and copy["deleted"]:
-            deleted = {backup["uuid"] for backup in one["backups"] if backup["deleted"]}
-            for uuid in (uuid for uuid in one.get("disks", [copy["uuid"]]) if uuid in deleted):
+            deleted = {backup["uuid"] for backup in server["backups"] if backup["deleted"]}
+            for uuid in (uuid for uuid in server.get("disks", [copy["uuid"]]) if uuid in deleted):
                 parts.append(f"`zonegw data undelete {uuid}` in {copy['zones'][0]} makes it an image again.")
     print_result(arguments, {"servers": servers}, *parts)
-    return DONE if all(one["state"] in ("safe", *EXEMPT) for one in servers) else AT_RISK
+    return DONE if all(server["state"] in ("safe", *EXEMPT) for server in servers) else AT_RISK
 
 
 def _forget(arguments: argparse.Namespace) -> int:
@@ -352,12 +358,16 @@ def _forget(arguments: argparse.Namespace) -> int:
     is_ambiguous = arguments.servers and by_options
     if is_ambiguous or not (arguments.servers or by_options or arguments.project):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
-    servers = ask(arguments, lambda client: _chosen(client, arguments))
-    last = [one for one in servers if any(copy and copy["deleted"] for copy in one.get("backups", [one["copy"]]))]
-    if last and not arguments.lose_last_copies:
-        print_result(arguments, {"servers": last, "forgotten": 0}, servers_table(last[:100]))
+    servers = ask(arguments, lambda client: _select_servers(client, arguments))
+    endangered = [
+        server
+        for server in servers
+        if any(copy and copy["deleted"] for copy in server.get("backups", [server["copy"]]))
+    ]
+    if endangered and not arguments.lose_last_copies:
+        print_result(arguments, {"servers": endangered, "forgotten": 0}, servers_table(endangered[:100]))
         raise WrongUsage(
-            f"nothing was changed: {counted(len(last), 'server')} would lose a last copy, perhaps the only data. "
+            f"nothing was changed: {counted(len(endangered), 'server')} would lose a last copy, perhaps the only data. "
             "Keep it with `zonegw data undelete UUID` in its zone, or give --lose-last-copies"
         )
     if servers and not (arguments.yes or arguments.servers):
@@ -365,7 +375,11 @@ def _forget(arguments: argparse.Namespace) -> int:
         raise WrongUsage(f"nothing was changed; --yes forgets {counted(len(servers), 'server')}")
     forgotten = ask(arguments, lambda client: _forget_all(client, servers))
     line = f"Servers forgotten: {forgotten}. Their images stay until they are deleted."
-    ends = f"Last copies that are removed after their rule's --keep, or at once: {len(last)}." if last else None
+    ends = (
+        f"Last copies that are removed after their rule's --keep, or at once: {len(endangered)}."
+        if endangered
+        else None
+    )
     return print_result(arguments, {"servers": servers, "forgotten": forgotten}, line, ends)
 
 
@@ -390,9 +404,9 @@ def _forget_runs(arguments: argparse.Namespace) -> int:
     return print_result(arguments, {"servers": [], "forgotten": 0, "runs_of": zones}, line)
 
 
-async def _chosen(client: Client, arguments: argparse.Namespace) -> list[ServerReport]:
+async def _select_servers(client: Client, arguments: argparse.Namespace) -> list[ServerReport]:
     if arguments.servers:
-        return [one for name in arguments.servers for one in await client.server(name, project=arguments.project)]
+        return [server for name in arguments.servers for server in await client.server(name, project=arguments.project)]
     servers = (await collect(client, None, **_filters(arguments)))["servers"]
     until_us = time.time_ns() // 1000 - (arguments.older_than or 0) * 1_000_000
     return [server for server in servers if not arguments.older_than or _was_last_backed_up_before(server, until_us)]
@@ -404,7 +418,7 @@ def _was_last_backed_up_before(server: ServerReport, time_us: int) -> bool:
 
 
 async def _forget_all(client: Client, servers: list[ServerReport]) -> int:
-    named: list[ServerRef] = [{"server": one["server"], "project": one["project"]} for one in servers]
+    named: list[ServerRef] = [{"server": server["server"], "project": server["project"]} for server in servers]
     forgotten = 0
     for start in range(0, len(named), SERVERS_MAX):
         forgotten += await client.forget_servers(named[start : start + SERVERS_MAX])

@@ -62,12 +62,14 @@ def add(commands: Commands) -> None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    answers, away = ask(arguments, _of_cloud)
+    answers, away = ask(arguments, _query_peers_and_zones)
     has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
-        of_all = {"zones_away": away, "recent_backup": has_backup}
+        cluster_fields = {"zones_away": away, "recent_backup": has_backup}
         # Repeat these fields in each peer's entry, since programs read every top-level key as a peer.
-        print_json({url: one.to_wire() if _failed(one) else one | of_all for url, one in answers.items()})
+        print_json(
+            {url: status.to_wire() if _failed(status) else status | cluster_fields for url, status in answers.items()}
+        )
     else:
         print_table(_table(answers))
         for line in filter(None, [numbers_left(answers), _clocks(answers), *_forecasts(answers), *_problems(answers)]):
@@ -79,9 +81,9 @@ def _status(arguments: argparse.Namespace) -> int:
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
 
-async def _of_cloud(registry: Client) -> tuple[dict[str, Any], Away | None]:
+async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], Away | None]:
     """Return the status of all peers, and the unreachable zones. The zones are None without a leader or on an error."""
-    answers = await _of_members(registry)
+    answers = await _query_peers(registry)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return answers, None
     try:
@@ -115,7 +117,7 @@ def no_vote_yet(name: str) -> str:
     return f"{name} doesn't vote yet: repeat `raftreg peer add`, or when it has caught up `raftreg peer promote {name}`"
 
 
-async def _of_members(registry: Client) -> dict[str, Any]:
+async def _query_peers(registry: Client) -> dict[str, Any]:
     """Return each peer's status by URL, or its error by name (if known) when the peer is unreachable.
 
     Errors are dropped if all current voters and learners respond, since the configuration may list removed peers.
@@ -124,12 +126,12 @@ async def _of_members(registry: Client) -> dict[str, Any]:
     if not members:
         return answers
     urls = {member["api"]: name for name, member in members.items()}
-    all_answer = members.keys() <= {answer["name"] for answer in answers.values() if isinstance(answer, dict)}
+    all_respond = members.keys() <= {answer["name"] for answer in answers.values() if isinstance(answer, dict)}
     statuses = {}
     for url, answer in answers.items():
         if not _failed(answer):
             statuses[url] = answer
-        elif not all_answer:
+        elif not all_respond:
             statuses[urls.get(url, url)] = answer
     return statuses
 
@@ -154,11 +156,15 @@ def _observer_rows(answers: dict[str, Any]) -> list[list[str]]:
     """Return a table row for each observer that the leader reports, but whose own status is missing."""
     answering = [answer for answer in answers.values() if not _failed(answer)]
     shown = {answer["name"] for answer in answering}
-    seen = {name: at for answer in answering if answer["role"] == "leader" for name, at in answer["observers"].items()}
+    seen = {
+        name: link for answer in answering if answer["role"] == "leader" for name, link in answer["observers"].items()
+    }
     style = _ROLE_STYLES["observer"]
     rest = [""] * (len(_COLUMNS) - 4)
     return [
-        [name, f"[{style}]observer[/]", "", str(at["match"]), *rest] for name, at in seen.items() if name not in shown
+        [name, f"[{style}]observer[/]", "", str(link["match"]), *rest]
+        for name, link in seen.items()
+        if name not in shown
     ]
 
 

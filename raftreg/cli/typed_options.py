@@ -94,7 +94,7 @@ def as_meant(option: Option) -> list[Option]:
     if flag == "--project":
         # A project's name may contain spaces, so split at spaces only if all parts are IDs.
         parts = (item.split() if all(map(keystone_form, item.split())) else [item] for item in _items(value))
-        return [Option(flag, "", project_id(one) or one) for part in parts for one in part] or [option]
+        return [Option(flag, "", project_id(project) or project) for part in parts for project in part] or [option]
     pairs = [item.partition("=") for item in _items(f"{name}={value}")]
     if not all(key.strip() and equals for key, equals, _ in pairs):
         pairs = [(plain(name), "=", plain(value))]

@@ -34,14 +34,14 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
         return None
     if activity is None or activity["epoch"] == 1:
         return None
-    found: Counts = {}
+    by_zone: Counts = {}
     for zone in activity["zones"]:
         if zone["zone"] == without or zone["retired"]:
             continue
         count = (zone["report"] or {}).get("unregistered_images")
         if count or zone.get("problem") == NOT_COMPARED:
-            found[zone["zone"]] = count or None
-    return found
+            by_zone[zone["zone"]] = count or None
+    return by_zone
 
 
 async def awaited(client: Client, retired: str) -> Counts:
@@ -49,29 +49,29 @@ async def awaited(client: Client, retired: str) -> Counts:
     left.
     """
     fewest = (math.inf, math.inf)
-    end = 0.0
-    last_s = time.monotonic()
-    while (found := await counts(client, retired)) is not None:
+    deadline = 0.0
+    last_pending_at = time.monotonic()
+    while (by_zone := await counts(client, retired)) is not None:
         now = time.monotonic()
-        zones_not_compared = list(found.values()).count(None)
-        images_left = sum(filter(None, found.values()))
+        zones_not_compared = list(by_zone.values()).count(None)
+        images_left = sum(filter(None, by_zone.values()))
         left = (zones_not_compared, images_left)
         if left < fewest:
             fewest = left
-            end = now + _PROGRESS_MAX_S
-        if found:
-            last_s = now
-        if now >= min(end, last_s + _HEARTBEATS_S):
-            return found
+            deadline = now + _PROGRESS_MAX_S
+        if by_zone:
+            last_pending_at = now
+        if now >= min(deadline, last_pending_at + _HEARTBEATS_S):
+            return by_zone
         await asyncio.sleep(0.5)
     return {}
 
 
-def notes(found: Counts) -> list[str]:
+def notes(by_zone: Counts) -> list[str]:
     return [
         f"Not counted: the copies in zone {zone}, which has not compared them with the restored registry yet."
         if count is None
         else f"Not counted: zone {zone} holds images that the registry has lost ({count}). `zonegw server restore` "
         "there uses them, and `zonegw status` says how to register them again."
-        for zone, count in list(found.items())[:_ZONES_SHOWN_MAX]
+        for zone, count in list(by_zone.items())[:_ZONES_SHOWN_MAX]
     ]

@@ -28,13 +28,13 @@ _EXAMPLES = """\
 """
 _COMMON_INDEX_S = 10.0
 """How long to look for a log index at which all peers have a digest. Without writes the first attempt finds one."""
-_LOOK_PERIOD_S = 0.1
+_DIGEST_POLL_S = 0.1
 _AHEAD = 3
 """How far ahead of the peers a digest is requested, as a multiple of their progress since the last request.
 
 The peers must learn of the requested log index before they reach it.
 """
-_ANSWER_S = 5.0
+_REQUEST_TIMEOUT_S = 5.0
 """The timeout of a digest or scrub request. It allows for a peer that is busy scrubbing."""
 _SCRUB_POLL_S = 0.5
 _SCRUB_SILENCE_S = 10.0
@@ -112,9 +112,9 @@ class Verification:
         for answer in self.answers.values():
             if not isinstance(answer, errors.RegistryError):
                 known = answer["errors"]
-                found = (answer["scrub"] or {}).get("findings", [])
-                news = [sentence for sentence in found if not any(sentence in error for error in known)]
-                sentences += [f"{answer['name']}: {sentence}" for sentence in (*known, *news)]
+                findings = (answer["scrub"] or {}).get("findings", [])
+                new_findings = [sentence for sentence in findings if not any(sentence in error for error in known)]
+                sentences += [f"{answer['name']}: {sentence}" for sentence in (*known, *new_findings)]
         return sentences
 
     @property
@@ -125,16 +125,16 @@ class Verification:
 def _online(arguments: argparse.Namespace) -> int:
     async def verify(client: Client) -> Verification:
         troubles = await _scrub(client) if arguments.scrub else []
-        found = await compare(client)
-        found.troubles += troubles
-        return found
+        result = await compare(client)
+        result.troubles += troubles
+        return result
 
-    found = ask(arguments, verify)
+    result = ask(arguments, verify)
     if arguments.json:
-        print_json(_document(found))
+        print_json(_document(result))
     else:
-        _show(found)
-    return DONE if found.sound else FAILED
+        _show(result)
+    return DONE if result.sound else FAILED
 
 
 async def compare(client: Client) -> Verification:
@@ -143,16 +143,16 @@ async def compare(client: Client) -> Verification:
     wanted = None
     before = None
     while True:
-        answers = await client.each("GET", "digest", params={"index": wanted}, deadline_s=_ANSWER_S)
-        heard = [answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)]
-        index = common_index(heard)
-        if index is not None or not heard or time.monotonic() > deadline:
+        answers = await client.each("GET", "digest", params={"index": wanted}, deadline_s=_REQUEST_TIMEOUT_S)
+        reports = [answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)]
+        index = common_index(reports)
+        if index is not None or not reports or time.monotonic() > deadline:
             return Verification(index, answers)
-        top = max(answer["applied"] for answer in heard)
+        top = max(answer["applied"] for answer in reports)
         progress = 0 if before is None else top - before
         wanted = top + _AHEAD * progress
         before = top
-        await asyncio.sleep(_LOOK_PERIOD_S)
+        await asyncio.sleep(_DIGEST_POLL_S)
 
 
 def common_index(answers: list[dict[str, Any]]) -> int | None:
@@ -168,20 +168,20 @@ def common_index(answers: list[dict[str, Any]]) -> int | None:
 async def _scrub(client: Client) -> list[str]:
     """Run a scrub on all peers and wait for it; return a message for each peer that did not complete it."""
     with bars(TextColumn("{task.completed:.0f}/{task.total:.0f} rows")) as progress:
-        peers: dict[str, _Scrubbed] = {}
+        peers: dict[str, _PeerScrub] = {}
         while not peers or not all(peer.over for peer in peers.values()):
             starting = not peers or any(peer.number is None and not peer.over for peer in peers.values())
             # A repeated request does not start a second scrub.
-            answers = await client.each("POST", "scrub", deadline_s=_ANSWER_S) if starting else {}
+            answers = await client.each("POST", "scrub", deadline_s=_REQUEST_TIMEOUT_S) if starting else {}
             for url, answer in answers.items():
-                peers.setdefault(url, _Scrubbed(url, progress)).begin(answer)
-            for url, answer in (await client.each("GET", "digest", deadline_s=_ANSWER_S)).items():
+                peers.setdefault(url, _PeerScrub(url, progress)).begin(answer)
+            for url, answer in (await client.each("GET", "digest", deadline_s=_REQUEST_TIMEOUT_S)).items():
                 peers[url].follow(answer)
             await asyncio.sleep(_SCRUB_POLL_S)
     return [peer.trouble for peer in peers.values() if peer.trouble is not None]
 
 
-class _Scrubbed:
+class _PeerScrub:
     """Tracks one peer's scrub, and shows its progress bar. `number` identifies the scrub, and is None until it
     starts.
     """
@@ -231,35 +231,40 @@ class _Scrubbed:
         self.trouble = trouble
 
 
-def _document(found: Verification) -> dict[str, Any]:
-    verdicts = found.verdicts()
+def _document(result: Verification) -> dict[str, Any]:
+    verdicts = result.verdicts()
     peers = {}
-    for url, answer in found.answers.items():
+    for url, answer in result.answers.items():
         fields = answer.to_wire() if isinstance(answer, errors.RegistryError) else answer
-        peers[url] = {**fields, "verdict": verdicts[url], "digest": found.digest(url)}
-    return {"sound": found.sound, "index": found.index, "troubles": [*found.troubles, *found.damages()], "peers": peers}
+        peers[url] = {**fields, "verdict": verdicts[url], "digest": result.digest(url)}
+    return {
+        "sound": result.sound,
+        "index": result.index,
+        "troubles": [*result.troubles, *result.damages()],
+        "peers": peers,
+    }
 
 
-def _show(found: Verification) -> None:
-    verdicts = found.verdicts()
-    title = "no digests to compare" if found.index is None else f"digests at index {found.index}"
+def _show(result: Verification) -> None:
+    verdicts = result.verdicts()
+    title = "no digests to compare" if result.index is None else f"digests at index {result.index}"
     table = Table(*_COLUMNS, title=title)
-    for url, answer in found.answers.items():
+    for url, answer in result.answers.items():
         verdict = f"[{_STYLES[verdicts[url]]}]{verdicts[url]}[/]"
         if isinstance(answer, errors.RegistryError):
             table.add_row(escape(url), *[""] * (len(_COLUMNS) - 2), verdict)
             continue
-        digest = (found.digest(url) or "")[:_DIGEST_SHOWN]
+        digest = (result.digest(url) or "")[:_DIGEST_SHOWN]
         table.add_row(answer["name"], answer["role"], str(answer["applied"]), digest, _scrub_state(answer), verdict)
     print_table(table)
-    for line in [*found.troubles, *found.damages(), *_away(found)]:
+    for line in [*result.troubles, *result.damages(), *_request_errors(result)]:
         print(line)
-    if found.index is None and len(_away(found)) < len(found.answers):
+    if result.index is None and len(_request_errors(result)) < len(result.answers):
         print(f"the peers had no digest at a common log index within {_COMMON_INDEX_S:g} s: one may lag behind")
 
 
-def _away(found: Verification) -> list[str]:
-    return [answer.message for answer in found.answers.values() if isinstance(answer, errors.RegistryError)]
+def _request_errors(result: Verification) -> list[str]:
+    return [answer.message for answer in result.answers.values() if isinstance(answer, errors.RegistryError)]
 
 
 def _scrub_state(answer: dict[str, Any]) -> str:

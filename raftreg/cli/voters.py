@@ -21,7 +21,7 @@ from raftreg.offline.init import InitError
 from raftreg.offline.joining import Invitation, Token
 
 _POLL_S = 0.25
-_PATIENCE_S = 30.0
+_EXPLAIN_AFTER_S = 30.0
 _ATTEMPTS = 20
 T = TypeVar("T")
 _ADD = """\
@@ -82,14 +82,14 @@ def add_verbs(verbs: Commands) -> None:
 
 
 def _add(arguments: argparse.Namespace) -> int:
-    return ask(arguments, lambda registry: _added(registry, arguments))
+    return ask(arguments, lambda registry: _add_voter(registry, arguments))
 
 
 def _replace(arguments: argparse.Namespace) -> int:
-    return ask(arguments, lambda registry: _replaced(registry, arguments))
+    return ask(arguments, lambda registry: _replace_voter(registry, arguments))
 
 
-async def _replaced(registry: Client, arguments: argparse.Namespace) -> int:
+async def _replace_voter(registry: Client, arguments: argparse.Namespace) -> int:
     voters = await _voters(registry)
     old = arguments.old
     if old not in voters and old not in await registry.removed_voters():
@@ -100,18 +100,20 @@ async def _replaced(registry: Client, arguments: argparse.Namespace) -> int:
                 f"{old} is running, and two peers can't have one name at the same time: stop it first, or give the new "
                 "machine another name"
             )
-        await _confirmed(registry.remove_voter(old))
+        await _await_change(registry.remove_voter(old))
         others = ", ".join(name for name, voter in voters.items() if voter["votes"] and name != old)
-        _say(
+        _print_text(
             arguments, f"{old} was removed, and its machine can't return. Keep {others} running until the new one votes"
         )
-    status = await _added(registry, arguments)
+    status = await _add_voter(registry, arguments)
     if status == DONE and arguments.old != arguments.name:
         if arguments.no_wait:
-            _say(arguments, f"then run: raftreg peer promote {arguments.name}; raftreg peer remove {arguments.old}")
+            _print_text(
+                arguments, f"then run: raftreg peer promote {arguments.name}; raftreg peer remove {arguments.old}"
+            )
         else:
-            await _confirmed(registry.remove_voter(arguments.old))
-            _say(arguments, f"{arguments.old} was removed")
+            await _await_change(registry.remove_voter(arguments.old))
+            _print_text(arguments, f"{arguments.old} was removed")
     return status
 
 
@@ -119,7 +121,7 @@ def _url(arguments: argparse.Namespace) -> str:
     return f"https://{arguments.api}"
 
 
-async def _added(registry: Client, arguments: argparse.Namespace) -> int:
+async def _add_voter(registry: Client, arguments: argparse.Namespace) -> int:
     for address in (arguments.raft, arguments.api):
         try:
             split_address(address)
@@ -127,7 +129,7 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
             raise InitError(str(error)) from None
     name = arguments.name
     authority = authority_of(arguments)
-    incarnation = await _confirmed(registry.add_voter(name, arguments.raft, _url(arguments)))
+    incarnation = await _await_change(registry.add_voter(name, arguments.raft, _url(arguments)))
     voters = await _voters(registry)
     if voters[name]["votes"]:
         if not voters[name]["connected"]:
@@ -135,7 +137,7 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
                 f"{name} is a voter already, and not connected: start it, or if its machine is lost, run `raftreg peer "
                 f"replace {name} {name}` with the same options"
             )
-        _say(arguments, f"{name} is a voter already")
+        _print_text(arguments, f"{name} is a voter already")
         return DONE
     if not voters[name]["connected"]:
         token = await _invite(registry, authority, arguments, incarnation, voters)
@@ -148,8 +150,8 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
                 print("waiting for it. You can press Ctrl-C and repeat this command later", flush=True)
                 print(f"to give up, run `raftreg peer remove {name}`", flush=True)
     if not arguments.no_wait:
-        await _until_voter(registry, name)
-        _say(arguments, f"{name} is a voter now")
+        await _promote_when_ready(registry, name)
+        _print_text(arguments, f"{name} is a voter now")
     return DONE
 
 
@@ -171,7 +173,7 @@ async def _voters(registry: Client) -> dict[str, dict[str, Any]]:
     raise errors.NoQuorum("no leader responds, so nothing was changed; see `raftreg status`")
 
 
-def _say(arguments: argparse.Namespace, text: str) -> None:
+def _print_text(arguments: argparse.Namespace, text: str) -> None:
     if not arguments.json:
         print(text, flush=True)
 
@@ -207,11 +209,11 @@ async def _invite(
     return await joining.leave(registry, token, invitation)
 
 
-async def _until_voter(registry: Client, name: str) -> None:
+async def _promote_when_ready(registry: Client, name: str) -> None:
     """Wait until the new peer has caught up, and promote it. If it takes long to connect, print the reason."""
-    most = 1
+    largest_lag = 1
     began = time.monotonic()
-    said = ""
+    last_message = ""
     with bar(f"{name} catches up") as progress:
         while True:
             try:
@@ -219,11 +221,11 @@ async def _until_voter(registry: Client, name: str) -> None:
             except errors.Unavailable as waiting:
                 behind = waiting.details.get("behind")
                 if behind is not None:
-                    most = max(most, behind)
-                    progress(most - behind, most)
-                elif waiting.message != said and time.monotonic() - began > _PATIENCE_S:
-                    said = waiting.message
-                    print(said, file=sys.stderr, flush=True)
+                    largest_lag = max(largest_lag, behind)
+                    progress(largest_lag - behind, largest_lag)
+                elif waiting.message != last_message and time.monotonic() - began > _EXPLAIN_AFTER_S:
+                    last_message = waiting.message
+                    print(last_message, file=sys.stderr, flush=True)
             await asyncio.sleep(_POLL_S)
 
 
@@ -231,21 +233,21 @@ async def _until_voter(registry: Client, name: str) -> None:
 
 
 def _promote(arguments: argparse.Namespace) -> int:
-    return _do(arguments, lambda registry: registry.promote_voter(arguments.name), "is a voter now")
+    return _run_change(arguments, lambda registry: registry.promote_voter(arguments.name), "is a voter now")
 
 
 def _remove(arguments: argparse.Namespace) -> int:
-    return _do(arguments, lambda registry: registry.remove_voter(arguments.name), "was removed")
+    return _run_change(arguments, lambda registry: registry.remove_voter(arguments.name), "was removed")
 
 
 def _move(arguments: argparse.Namespace) -> int:
     moved = f"is at {arguments.raft} for peers and at {arguments.api} for clients now"
-    status = _do(arguments, lambda r: r.move_voter(arguments.name, arguments.raft, _url(arguments)), moved)
-    _say(arguments, "now correct `listen` under [raft] and [api] in its raftreg.toml, and restart it")
+    status = _run_change(arguments, lambda r: r.move_voter(arguments.name, arguments.raft, _url(arguments)), moved)
+    _print_text(arguments, "now correct `listen` under [raft] and [api] in its raftreg.toml, and restart it")
     return status
 
 
-async def _confirmed(change: Awaitable[T]) -> T:
+async def _await_change(change: Awaitable[T]) -> T:
     """Await a membership change and return its result. If its outcome is unknown, add advice to the error."""
     try:
         return await change
@@ -256,9 +258,9 @@ async def _confirmed(change: Awaitable[T]) -> T:
         ) from None
 
 
-def _do(arguments: argparse.Namespace, change: Any, done: str) -> int:
+def _run_change(arguments: argparse.Namespace, change: Any, done: str) -> int:
     async def changed(registry: Client) -> dict[str, Any]:
-        await _confirmed(change(registry))
+        await _await_change(change(registry))
         return await registry.voters()
 
     voters = ask(arguments, changed)

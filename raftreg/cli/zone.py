@@ -69,8 +69,10 @@ def _list(arguments: argparse.Namespace) -> int:
         print_json({"zones": zones})
     else:
         levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
-        heard = None if levels is None else {one["name"] for one in levels["members"] if one["kind"] == "gateway"}
-        print_table(rows_table(_COLUMNS, (_readable(zone, heard) for zone in zones.values())))
+        live_gateways = (
+            None if levels is None else {member["name"] for member in levels["members"] if member["kind"] == "gateway"}
+        )
+        print_table(rows_table(_COLUMNS, (_readable(zone, live_gateways) for zone in zones.values())))
         with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from an older registry
             if lacking := ask(arguments, lambda client: client.distribution(names=0))["lacking"]:
                 print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
@@ -98,10 +100,10 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
     return print_result(arguments, zone, table)
 
 
-def _readable(zone: Zone, heard: set[str] | None) -> dict[str, Any]:
-    """Format a zone as a row of `zone list`. `heard` names the live gateways, and is None if no leader responded."""
+def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:
+    """Format a zone as a row of `zone list`. `live_gateways` is None if no leader responded."""
     names = sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked"))
-    gateways = ", ".join(name if heard is None or name in heard else f"{name} (away)" for name in names)
+    gateways = ", ".join(name if live_gateways is None or name in live_gateways else f"{name} (away)" for name in names)
     endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))
     readable = {"since": moment(zone["since"]), "gateways": gateways, "endpoint": endpoint, "retired": _retired(zone)}
     return {**zone, **readable}

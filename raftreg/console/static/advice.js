@@ -1,4 +1,4 @@
-// What to do about each problem of the registry's page. It is part of the page, which may have no way to the internet.
+// Advice for each problem on the registry's page. It is built in, since the browser may have no internet access.
 
 import { byId, h, onActions, withCode } from "./dom.js";
 import { openDialog } from "./paging.js";
@@ -143,7 +143,7 @@ const ADVICE = {
   ],
 };
 
-/** The link to a topic; nothing if there is no advice on it. */
+/** Return the link to a topic's advice, or nothing if there is none. */
 export const adviceButton = (topic) =>
   topic in ADVICE &&
   h(

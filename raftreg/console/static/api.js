@@ -1,11 +1,11 @@
-// Requests to the server of this page, and their repetition.
+// Sends requests to this page's server, and polls it.
 
 const ANSWER_MAX_MS = 4000;
 // A retry may wait for the registry.
 const WRITE_MAX_MS = 40000;
 const TOKEN = "token";
 
-/** `status` is 0 if there was no answer. */
+/** A failed request. `status` is 0 if there was no response. */
 export class Failure extends Error {
   constructor(message, status) {
     super(message);
@@ -27,7 +27,7 @@ export function takeTokenFromAddress() {
   return true;
 }
 
-/** The JSON answer of a GET, or with `body` of a POST. `path` is relative to the server's root. Throws Failure. */
+/** Send a GET, or a POST of `body`, and return the JSON. `path` is relative to the server's root. Throws Failure. */
 export async function ask(path, { query = [], headers = {}, body } = {}) {
   const url = new URL(`../${path}`, location.href);
   url.search = new URLSearchParams(query.filter(([, value]) => value !== null && value !== undefined));
@@ -54,7 +54,7 @@ export async function ask(path, { query = [], headers = {}, body } = {}) {
   throw new Failure(message, response.status);
 }
 
-/** Runs `work` again and again with a pause, never twice at once, and not while nobody can see the page. */
+/** Runs `work` periodically, never twice at once, and not while the page is hidden. */
 export class Poller {
   #wake = () => {};
   #isDue = false;

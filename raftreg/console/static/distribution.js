@@ -5,7 +5,7 @@ import { count, counted, moment } from "./format.js";
 // The others are shown as they are named.
 const REASONS = { unreachable: "source unreachable" };
 
-/** The sums, then the images that need attention; no card without base images. */
+/** Return a card with the totals, then the images that need attention; none without base images. */
 export function baseImageCards(sums, isCurrent) {
   return sums?.images ? [sumsCard(sums, isCurrent), ...sums.worst.map(imageCard)] : [];
 }

@@ -1,8 +1,8 @@
-// Elements from data. Strings only ever become text nodes, never markup.
+// Builds DOM elements from data. Strings only ever become text nodes, never markup.
 
 export const byId = (id) => document.getElementById(id);
 
-/** An element. Attributes and children that are null, undefined or false are left out. */
+/** Create an element. Attributes and children that are null, undefined or false are left out. */
 export function h(tag, attributes, ...children) {
   const element = ["svg", "polyline", "polygon"].includes(tag)
     ? document.createElementNS("http://www.w3.org/2000/svg", tag)
@@ -16,10 +16,10 @@ export function h(tag, attributes, ...children) {
 
 const isThere = (value) => value !== null && value !== undefined && value !== false;
 
-/** Text that others have chosen. It can't reorder what stands around it, or hide a part of itself. */
+/** Render untrusted text, so that it can't reorder the text around it or hide a part of itself. */
 export const foreign = (text) => h("bdi", {}, String(text).replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, "\ufffd"));
 
-/** A sentence of this page, in which commands stand between backticks. */
+/** Render one of the page's own sentences, in which backticks mark commands. */
 export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? h("code", {}, part) : part));
 
 /**

@@ -1,14 +1,14 @@
-// Numbers and times for people. What is not known is a dash.
+// Formats numbers and times for display. An unknown value becomes a dash.
 
 const UNKNOWN = "–";
 
 /** A zone that is online and lags by more than this gets a warning. It usually lags by less than a second. */
 export const STALE_S = 10;
-/** A zone whose heartbeat, or its answer, is later than this has no contact. Its lease lasts much longer. */
+/** A zone has no contact if its heartbeat, or the response, is later than this. Its lease lasts much longer. */
 export const LATE_S = 1;
-/** The same for a zone with this status or report. On a long link, one lost packet delays a heartbeat by seconds. */
+/** Return the heartbeat delay to tolerate for a zone's link. On a long link, one lost packet costs seconds. */
 export const lateAfterS = (figures) => Math.max(LATE_S, 4 * (figures?.link_round_trip_s ?? 0));
-/** A copy may be missing for so long, as in the alerts ReplicationLags and ServersWithoutCopy. */
+/** How long a copy may be missing, as in the alerts ReplicationLags and ServersWithoutCopy. */
 export const LAGS_S = 6 * 3600;
 
 export const count = (value) => value?.toLocaleString("en") ?? UNKNOWN;
@@ -53,7 +53,7 @@ export function bytes(value) {
   return `${scaled.toFixed(power && scaled < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }
 
-/** A moment in the browser's time zone: the time if it is today, otherwise the date. */
+/** Format a timestamp in the browser's time zone: as a time if it is today, otherwise as a date. */
 export function moment(milliseconds) {
   const date = new Date(milliseconds);
   const isToday = date.toDateString() === new Date().toDateString();

@@ -89,7 +89,7 @@ function linkCard(status) {
   return status.errors.link ? { ...card, badge: "overloaded", tone: "warn" } : { ...card, badge: "up", tone: "good" };
 }
 
-// Behind a balancer, the gateways of a group answer in turns. Each one's last status counts for a while.
+// Behind a load balancer, any gateway of a group may respond. Each gateway's last status stays valid for a while.
 const answers = new Map();
 const STATUS_VALID_MS = 5000;
 

@@ -1,4 +1,4 @@
-// The page as a whole: signing in, asking for the overview, and saying when that has failed.
+// The page's entry point: signs in, polls the overview, and reports when that fails.
 
 import { forgetToken, hasToken, keepToken, Poller, takeTokenFromAddress } from "./api.js";
 import { showBoard, showChanges } from "./board.js";
@@ -10,7 +10,7 @@ import { startParked } from "./parked.js";
 import * as source from "./source.js";
 
 const OVERVIEW_PAUSE_MS = 500;
-// When a zone is about to lose contact. The registry answers with the same overview for 200 ms.
+// The poll interval when a zone is about to lose contact. The registry caches its overview for 200 ms.
 const OVERVIEW_PAUSE_MIN_MS = 250;
 // Longer than the pause and an overview that waits for a silent peer.
 const STALE_MS = 3000;
@@ -83,7 +83,7 @@ function askForToken(refusal) {
   byId("token").focus();
 }
 
-// Each caller begins with a new page, which has nothing of the one before.
+// Each user starts with a fresh page, which keeps no data of the previous user.
 byId("sign-in").addEventListener("submit", (event) => {
   event.preventDefault();
   keepToken(byId("token").value);

@@ -22,7 +22,7 @@ export async function overview() {
   const peerCards = peers.map((peer) => peerCard(peer, leader));
   const zoneCards = activity?.zones.map(zoneCard) ?? [];
   const { rules = {}, applying } = activity?.replication ?? {};
-  // A peer that has lost its leader, or the quorum as a leader, still answers with what it knew.
+  // A peer that has lost its leader, or a leader without a quorum, still responds with its last known state.
   const staleness = activity?.staleness_s;
   const isCurrent = leader && staleness !== null && !(staleness > STALE_S);
   const servers = serversPart(activity, isCurrent);

@@ -42,7 +42,7 @@ export function ruleCard(name, sums, { applying, isCurrent, zones }) {
 
 const isRetired = (zones, name) => zones.some(({ zone, retired }) => zone === name && retired);
 
-/** Why a rule's sums may flatter, if they do. */
+/** Return why a rule's totals may look better than they are, if they do. */
 function doubtOf({ rule: { from_zones: from, to_zones: to }, without_data: empty }, hasEnded, zones) {
   if (hasEnded) return { badge: "source retired", note: "The zones that it copies from are retired." };
   // A retired zone's copies go to its new home.

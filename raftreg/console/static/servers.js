@@ -1,4 +1,4 @@
-// The registry's first panel: which servers come back if their zone burns now, and from when.
+// The registry's first panel: which servers can be restored if their zone is lost now, and from which backup.
 
 import { adviceButton } from "./advice.js";
 import { bar } from "./board.js";

@@ -53,7 +53,7 @@ class RegistryAdmission(Admission):
         context.served += 1
         owner = connections.owner(protocol)
         if not self._running.take_if_free(owner):
-            refusal = errors.TooManyRequests("too many requests of this client at once (limits.requests_max)")
+            refusal = errors.TooManyRequests("this client has too many concurrent requests (limits.requests_max)")
             return self._finish(request, _error_response(context, request, refusal))
         context.running += 1
         try:
@@ -72,7 +72,7 @@ class RegistryAdmission(Admission):
             context.free_room(request)
 
     def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-        refusal = errors.TooManyRequests("too many answers that were not read (limits.answers_max_bytes)")
+        refusal = errors.TooManyRequests("this client has too many unread responses (limits.answers_max_bytes)")
         return _error_response(self._context, request, refusal)
 
     def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:

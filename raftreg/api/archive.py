@@ -53,7 +53,9 @@ class Archive:
             # Log no warning: peers request a new file from each other, and the status reports a file that stays
             # missing.
             note(request, outcome="read")
-            raise errors.NotFound(f"this peer can't read that from archive file {name[:60]!r}", code="archive_missing")
+            raise errors.NotFound(
+                f"this peer can't read the requested data from archive file {name[:60]!r}", code="archive_missing"
+            )
         return self._context.answer(request, {"data": data})
 
     async def deleted(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:

@@ -47,8 +47,8 @@ class Certificates(Handlers):
         pem = context.holder.renewal_of(connection_of(request).origin) if context.config.api_tls else None
         if pem is None:
             raise errors.Conflict(
-                f"peer {context.peer_name} signs no renewals: its API has no TLS, or its certificate is of an earlier "
-                "release; see `raftreg certificate extend --help`",
+                f"peer {context.peer_name} can't renew certificates: its API has no TLS, or its certificate is from "
+                "an earlier release; see `raftreg certificate extend --help`",
                 code="cannot_renew",
             )
         return context.answer(request, {"certificate": pem.decode()})
@@ -66,7 +66,9 @@ class Certificates(Handlers):
         body = await context.body(request, RevocationBody)
         wanted = Revocation(body.role, body.name, body.issued_until, wire.as_bytes(body.signature, "signature"))
         if not context.holder.is_authentic(wanted):
-            raise errors.BadRequest("this cluster's authority has not signed that; use `raftreg certificate revoke`")
+            raise errors.BadRequest(
+                "the revocation is not signed by this cluster's authority; use `raftreg certificate revoke`"
+            )
         ahead_s = (body.issued_until - context.now_us()) / 1e6
         if (abs(ahead_s) if context.caller(request).is_operator else ahead_s) > _CLOCK_ERROR_MAX_S:
             wrong = f"{abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}"

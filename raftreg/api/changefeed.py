@@ -192,7 +192,7 @@ class Feed:
         """Check that the caller may open another feed connection, and raise TooManyRequests if not."""
         if not self._slots.free_for(caller):
             raise errors.TooManyRequests(
-                f"this peer has {self.consumers} feed consumers, and no place for another one of {caller} "
+                f"this peer has {self.consumers} feed consumers, and accepts no more from {caller} "
                 "(limits.feed_consumers_max); use another peer"
             )
 

@@ -89,8 +89,8 @@ class Changes(Handlers):
             newest = self._context.feed.newest
             if cursor.revision > newest:
                 raise errors.BadRequest(
-                    f"after={cursor} is in the future: the newest change is {cursor.epoch}.{newest}. Use that of a "
-                    "bootstrap, or of the last change that was read"
+                    f"after={cursor} is in the future: the newest change is {cursor.epoch}.{newest}. Use the cursor "
+                    "of a bootstrap, or of the last change that was read"
                 )
 
     async def follow(self, request: web.Request) -> web.StreamResponse:

@@ -40,7 +40,7 @@ def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
     """
     headers = request.headers
     if not config.api_tls and not _is_own_host(headers.get("Host", "localhost"), config):
-        raise errors.Forbidden("without TLS, this API answers only as localhost, or at an address of api.peers")
+        raise errors.Forbidden("without TLS, the Host header must be localhost or an address in api.peers")
     is_foreign = headers.get("Sec-Fetch-Site") in ("cross-site", "same-site") and request.path not in page.ROUTES
     if is_foreign or ("Origin" in headers and (request.method != "GET" or "Upgrade" in headers)):
         raise errors.Forbidden("web pages can't use this API; send the request without Origin and Sec-Fetch-Site")
@@ -88,7 +88,7 @@ class Console:
         """Respond with the status of all peers, and the leader's `activity` document."""
         if self._overview is None:
             if not (peers := self._context.addresses.api()):
-                raise errors.Unavailable("this peer knows no address of a peer's API: set api_peers")
+                raise errors.Unavailable("this peer knows no API address of any peer: set api.peers")
             self._overview = Overview(Client(peers, ssl=self._tls, adaptive=True))
         return self._context.answer(request, await self._overview.document())
 

@@ -165,7 +165,7 @@ class Context:
         """Track a long-lived request, and abort its connection when the block ends or `stop` is called."""
         transport = request.transport
         if transport is None:
-            raise ConnectionResetError("the client has gone")
+            raise ConnectionResetError("the client has disconnected")
         self._long_lived.add(transport)
         try:
             yield
@@ -328,7 +328,7 @@ class Context:
         self.free_room(request)
         caller = self.caller(request).subject.key
         if not self._bodies.free_for(caller, size):
-            raise errors.TooManyRequests("too many large requests of this client at once (limits.bodies_max_bytes)")
+            raise errors.TooManyRequests("this client has too many large requests at once (limits.bodies_max_bytes)")
         self._bodies.take(caller, size)
         request._state[_BODY_MEMORY] = caller, size
 
@@ -420,7 +420,7 @@ class Context:
         """Count commands towards the caller's share of the queue of proposals. Raises Overloaded."""
         places = min(sum(map(weight_of, proposed)), self._proposals.total)
         if not self._proposals.free_for(caller, places):
-            raise errors.Overloaded("too many commands wait already (limits.propose_queue_max); try again later")
+            raise errors.Overloaded("too many commands are queued (limits.propose_queue_max); try again later")
         return self._proposals.taken(caller, places)
 
     # -- reads ----------------------------------------------------------------------------------------------------
@@ -515,7 +515,7 @@ def connection_of(request: web.Request) -> Checked:
     """Return the TLS connection of a request. Raises ConnectionResetError when it has ended."""
     connection = request.transport.get_extra_info("ssl_object") if request.transport is not None else None
     if not isinstance(connection, Checked):
-        raise ConnectionResetError("the client has gone")
+        raise ConnectionResetError("the client has disconnected")
     return connection
 
 

@@ -66,7 +66,7 @@ class Deletions(Handlers):
         context = self._context
         images = (await context.body(request, StatusesBody)).images
         if not 0 < len(images) <= context.limits.fates_max:
-            raise errors.TooLarge(f"one request names 1 to {context.limits.fates_max} images, not {len(images)}")
+            raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} images, not {len(images)}")
         refs = [_reference(image) for image in images]
         view = await context.view(request)
         return context.answer(request, {"fates": [queries.deletion_status(view, ref) for ref in refs]})
@@ -79,9 +79,9 @@ class Deletions(Handlers):
         context = self._context
         keys = (await context.body(request, DataKeysBody)).keys
         if not 0 < len(keys) <= context.limits.fates_max:
-            raise errors.TooLarge(f"one request names 1 to {context.limits.fates_max} keys, not {len(keys)}")
+            raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} data keys, not {len(keys)}")
         if not all(isinstance(key, str) and 0 < len(key) <= NAME_CHARS_MAX for key in keys):
-            raise errors.BadRequest(f"each key is a text of 1 to {NAME_CHARS_MAX} characters")
+            raise errors.BadRequest(f"each data key must be a string of 1 to {NAME_CHARS_MAX} characters")
         view = await context.view(request)
         if read_head(view).is_first_release:
             return context.answer(request, {"images": await self._scan_for_owners(keys)})
@@ -108,7 +108,7 @@ class Deletions(Handlers):
         zone = request.match_info["zone"]
         numbers = (await context.body(request, ConfirmationBody)).numbers
         if not 0 < len(numbers) <= CONFIRMATIONS_MAX:
-            raise errors.TooLarge(f"one request confirms 1 to {CONFIRMATIONS_MAX} deletions, not {len(numbers)}")
+            raise errors.TooLarge(f"a request must confirm 1 to {CONFIRMATIONS_MAX} deletions, not {len(numbers)}")
         command = {"op": "confirm_deletions", "zone": zone, "numbers": numbers}
         return await context.write(request, command)
 
@@ -139,7 +139,7 @@ class Deletions(Handlers):
         """
         copy = (await self._context.body(request, OfferBody)).copy
         if named := copy.keys() & {"op", "zone", "actor", "key"}:
-            raise errors.BadRequest(f"copy has no field {min(named)}")
+            raise errors.BadRequest(f"`copy` must not have the field {min(named)}")
         return await self._context.write(request, {"op": "offer_copy", "zone": request.match_info["zone"], **copy})
 
 

@@ -73,7 +73,7 @@ class Distribution(Handlers):
                     publishers = {zone: write_lag_s(*context.leases.heard(zone)) for zone in end.value["publishers"]}
                     return context.answer(request, end.value | {"publishers": publishers})
                 await asyncio.sleep(time.thread_time() - began_s)
-        raise ConnectionResetError("the client has gone")
+        raise ConnectionResetError("the client has disconnected")
 
     async def _query(self, request: web.Request) -> distribution.Query:
         refuse_unknown(request.query, ("image", "zone", "names", "consistency", "max_staleness"))

@@ -73,7 +73,7 @@ class _Connector(HttpConnector):
                 self._waits.add(wait)
                 return await super().connect(*arguments, **options)
         except TimeoutError as error:
-            raise aiohttp.ConnectionTimeoutError("no connection was made in time") from error
+            raise aiohttp.ConnectionTimeoutError("no connection to the leader was made in time") from error
         finally:
             self._waits.discard(wait)
 
@@ -146,7 +146,7 @@ class Forwarder:
             raise errors.NotLeader(not_leader.leader, why) from None
         except (aiohttp.ClientError, TimeoutError) as error:
             raise errors.OutcomeUnknown(
-                f"no answer from the leader {not_leader.leader}: {cause_of(error)}; "
+                f"no response from the leader {not_leader.leader}: {cause_of(error)}; "
                 "repeat the request with the same idempotency key"
             ) from None
 

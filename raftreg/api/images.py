@@ -166,12 +166,12 @@ class Images:
         if body.atomic:
             return await context.write(request, {"op": "atomic", "operations": operations})
         if wire.HEADER_KEY in request.headers:
-            raise errors.BadRequest(f"{wire.HEADER_KEY} goes with atomic batches; give each operation its own `key`")
+            raise errors.BadRequest(f"{wire.HEADER_KEY} is only for atomic batches; give each operation its own `key`")
         return context.answer(request, {"results": await context.propose_all(request, operations)})
 
     def _operations(self, operations: list[Any], caller: Caller) -> list[Document]:
         if not 0 < len(operations) <= self._context.limits.batch_operations_max:
-            raise errors.TooLarge(f"a batch has 1 to {self._context.limits.batch_operations_max} operations")
+            raise errors.TooLarge(f"a batch must have 1 to {self._context.limits.batch_operations_max} operations")
         return [_operation(operation, position, caller) for position, operation in enumerate(operations)]
 
     async def list(self, request: web.Request) -> web.Response:

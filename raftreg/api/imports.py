@@ -57,7 +57,7 @@ class Imports(Handlers):
         own = {"zone": request.match_info["zone"], "actor": context.caller(request).actor}
         body = await context.body(request, ImportsBody)
         if not 0 < len(body.operations) <= context.limits.batch_operations_max:
-            raise errors.TooLarge(f"a batch has 1 to {context.limits.batch_operations_max} operations")
+            raise errors.TooLarge(f"a batch must have 1 to {context.limits.batch_operations_max} operations")
         ops = ("import_image",) if body.dry_run else IMPORT_OPS
         valid: list[Command] = []
         refused: dict[int, Result] = {}

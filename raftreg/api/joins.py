@@ -35,7 +35,7 @@ class Joins:
         """Store the invitation of a new peer or gateway for an hour, only in this peer's memory. For operators."""
         body = await self._context.body(request, JoinBody)
         if len(body.sealed) > SEALED_BYTES_MAX:
-            raise errors.TooLarge(f"an invitation has at most {SEALED_BYTES_MAX} characters")
+            raise errors.TooLarge(f"an invitation may have at most {SEALED_BYTES_MAX} characters")
         self._kept.keep(request.match_info["join"], body.sealed.encode())
         return self._context.answer(request, {"kept_s": KEPT_S})
 

@@ -84,4 +84,4 @@ def _name(request: web.Request) -> str:
 
 def _check(name: str) -> None:
     if len(name) > NAME_CHARS_MAX:
-        raise errors.BadRequest(f"a namespace's name has at most {NAME_CHARS_MAX} characters, not {len(name)}")
+        raise errors.BadRequest(f"a namespace's name may have at most {NAME_CHARS_MAX} characters, not {len(name)}")

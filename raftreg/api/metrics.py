@@ -148,7 +148,7 @@ def _integrity_metrics(integrity: Document) -> Iterator[Metric]:
 
 def _archive_metrics(archive: Document) -> Iterator[Metric]:
     return named(
-        ("archive_images", "Deleted images that have left the database.", archive["images"]),
+        ("archive_images", "Deleted images that were moved from the database to the archive.", archive["images"]),
         ("archive_files", "Archive files that have not expired.", archive["files"]),
         ("archive_bytes", "Size of the archive files.", archive["bytes"]),
         ("archive_missing_files", "Archive files that this peer lacks, or has found corrupt.", archive["missing"]),

@@ -58,5 +58,5 @@ class Projects(Handlers):
 def _name(request: web.Request) -> str:
     name: str = request.match_info["project"]
     if len(name) > _NAME_CHARS_MAX:
-        raise errors.BadRequest(f"a project's name has at most {_NAME_CHARS_MAX} characters, not {len(name)}")
+        raise errors.BadRequest(f"a project's name may have at most {_NAME_CHARS_MAX} characters, not {len(name)}")
     return name

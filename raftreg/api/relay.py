@@ -85,7 +85,7 @@ class Relay:
         staleness_s = context.reads.freshness()["staleness_s"]
         pause_s = cloud_size.pause_s(context.leases.zone_count(), self._lease_s)
         if staleness_s is None or staleness_s > STALENESS_MAX_S + pause_s:
-            raise errors.NoQuorum(f"{context.peer_name} has no current state of the registry; ask another peer")
+            raise errors.NoQuorum(f"{context.peer_name} has no current state of the registry; use another peer")
         row, lease = context.leases.admit(zone, gateway, level)
         if not row["live"] or gateway not in row["gateways"] or level > FIGURE_MAX:
             raise errors.Unavailable(f"gateway {gateway[:80]} has no lease to renew; send a heartbeat to the leader")
@@ -96,7 +96,7 @@ class Relay:
             self._sending = asyncio.create_task(self._send_all())
         is_late = now - self._undelivered_since > self._lease_s * _UNDELIVERED_LEASES_MAX
         if is_late or (self._problem and not self._has_delivered):
-            why = self._problem or "it has not answered yet"
+            why = self._problem or "it has not responded yet"
             raise errors.Unavailable(f"{context.peer_name} can't pass heartbeats to the leader: {why}")
         return lease | {"relay": "observer" if context.config.observer else "follower"}
 

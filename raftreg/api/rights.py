@@ -194,7 +194,7 @@ def check_command(subject: Subject, command: Mapping[str, Any]) -> None:
     if scope == "own":
         _check_own(subject, command)
     elif scope == "metadata" and any(command.get(name) for name in _LOCATION_FIELDS):
-        raise errors.Forbidden(f"{subject.role} {subject.name} can't name locations of image data: gateways do that")
+        raise errors.Forbidden(f"{subject.role} {subject.name} may not set locations of image data: gateways do that")
     for inner in _inner(command):
         check_command(subject, inner)
 

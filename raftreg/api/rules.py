@@ -46,7 +46,7 @@ class Rules(Handlers):
         name = request.match_info["rule"]
         after = request.query.get("after", "")
         if not re.fullmatch("([0-9a-f]{32})?", after):
-            raise errors.BadRequest("after must be the `next` of the page before")
+            raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
         rows_max = context.page_rows(request)
         view = await context.view(request)
         if name not in replication.rules_of(view):

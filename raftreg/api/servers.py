@@ -75,7 +75,7 @@ class Servers(Handlers):
         view = await self._context.view(request)
         if (level := queries.level(view)) < backups.LEVEL:
             raise errors.LevelNotInForce(
-                f"servers are known from feature level {backups.LEVEL} on, and {level} is in force: run "
+                f"tracking servers needs feature level {backups.LEVEL}, but {level} is in force: run "
                 "`raftreg level raise`",
                 level=level,
             )
@@ -93,7 +93,7 @@ class Servers(Handlers):
             raise errors.BadRequest(f"state must be one of {', '.join(ALL_STATES)}, not {unknown[0][:40]!r}")
         after = query.get("after", "")
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after):
-            raise errors.BadRequest("after must be the `next` of the page before")
+            raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
         rows_max = context.page_rows(request)
         await self._view(request)
         async with self._report_lock:

@@ -37,7 +37,7 @@ class Status:
         The status is 503 while this peer is stopping, or is recovering without a leader.
         """
         if self._context.stopping:
-            raise errors.Unavailable("this peer is stopping; ask another one", serves="nothing")
+            raise errors.Unavailable("this peer is stopping; use another peer", serves="nothing")
         freshness = self._context.reads.freshness()
         leader = freshness["leader"]
         # An observer may know the leader long before it has caught up with it.

@@ -224,7 +224,9 @@ class Zones:
         view = await context.view(request)
         if has_valid_names and queries.is_passed(view, body.session.lower(), body.highest_sequence + 1):
             # The gateway's database was rolled back, or this is a delayed duplicate, which must change nothing.
-            raise errors.SessionDiverged(f"the session has gone beyond operation {body.highest_sequence}")
+            raise errors.SessionDiverged(
+                f"the registry has applied operations of this session after the gateway's last, {body.highest_sequence}"
+            )
         if has_valid_names and queries.lacks_writes(
             view, body.gateway, body.session.lower(), epoch, body.acked_sequence
         ):
@@ -243,7 +245,7 @@ class Zones:
         body = await context.body(request, OperationsBody)
         gateway = body.gateway or caller.actor.get("gateway") or caller.subject.name
         if not 0 < len(body.operations) <= context.limits.session_operations_max:
-            raise errors.TooLarge(f"one request carries 1 to {context.limits.session_operations_max} operations")
+            raise errors.TooLarge(f"a request must have 1 to {context.limits.session_operations_max} operations")
         session = request.match_info["session"]
         proposed = [_session_operation(operation, session, gateway, caller) for operation in body.operations]
         first = body.operations[0].sequence
@@ -252,7 +254,9 @@ class Zones:
         )
         if stored_session is not None and (recent := window(stored_session)):
             if 0 < first < recent.start:
-                raise errors.SessionDiverged(f"the session is far beyond operation {first}: this request was delayed")
+                raise errors.SessionDiverged(
+                    f"operation {first} of the session was applied long ago: this request was delayed"
+                )
             if body.operations[0].ahead and first > recent.stop and context.leadership.leader == context.peer_name:
                 await self._order.wait_for(session, first - 1, context.deadline_s(request))
                 if request.transport is None:

@@ -32,7 +32,7 @@ def add(commands: Commands) -> None:
     verbs = add_noun(commands, "block", "show and seal the ID blocks of gateways", _EXAMPLES)
     listing = add_command(verbs, "list", "list ID blocks in ascending order, including sealed blocks", _list)
     listing.add_argument("--gateway", metavar="NAME", help="only the blocks of this gateway")
-    listing.add_argument("--after", type=int, metavar="NUMBER", help="blocks that start after this number")
+    listing.add_argument("--after", type=int, metavar="NUMBER", help="only blocks that start after this number")
     listing.add_argument("--limit", type=count, default=50, metavar="N", help="show at most N blocks; default 50")
     seal = add_command(
         verbs,
@@ -44,7 +44,9 @@ def add(commands: Commands) -> None:
         "not sent yet are parked in its dead-letter queue.",
     )
     seal.add_argument("--gateway", required=True, metavar="NAME", help="the gateway whose blocks to seal")
-    seal.add_argument("--session", metavar="UUID", help="default: the gateway's current session")
+    seal.add_argument(
+        "--session", metavar="UUID", help="the session whose blocks to seal; default: the gateway's current session"
+    )
     add_key(seal)
 
 

@@ -60,9 +60,15 @@ def add(commands: Commands) -> None:
     )
     adding.add_argument("directory", metavar="DIR", type=Path, help="the directory from `raftreg init`, with ca.key")
     adding.add_argument(
-        "--gateway", action="append", default=[], metavar="NAME=ZONE", help="for a gateway; may be repeated"
+        "--gateway",
+        action="append",
+        default=[],
+        metavar="NAME=ZONE",
+        help="issue a gateway's certificate; may be repeated",
     )
-    adding.add_argument("--client", action="append", default=[], metavar="NAME", help="for a client; may be repeated")
+    adding.add_argument(
+        "--client", action="append", default=[], metavar="NAME", help="issue a client's certificate; may be repeated"
+    )
     adding.add_argument(
         "--peer",
         action="append",
@@ -71,7 +77,9 @@ def add(commands: Commands) -> None:
         help="write a peer's certificate to DIR/NAME/tls, to restore a cluster with static membership under new "
         "names; for a running cluster, use `raftreg peer add`",
     )
-    adding.add_argument("--operator", action="store_true", help="the certificate that `raftreg` commands use")
+    adding.add_argument(
+        "--operator", action="store_true", help="issue the operator's certificate, which `raftreg` commands use"
+    )
     adding.add_argument("--replace", action="store_true", help="replace an existing key and certificate in DIR")
     revoking = add_command(
         verbs,
@@ -108,7 +116,7 @@ def add(commands: Commands) -> None:
 def _add(arguments: argparse.Namespace) -> int:
     gateways = init.parse_gateways(arguments.gateway)
     if not (gateways or arguments.client or arguments.operator or arguments.peer):
-        raise WrongUsage("for whom? use --gateway NAME=ZONE or --client NAME")
+        raise WrongUsage("name the certificate's holder: use --gateway NAME=ZONE or --client NAME")
     options = {"operator": arguments.operator, "replace": arguments.replace}
     options["peers"] = [init.parse_peer(text) for text in arguments.peer]
     for place, is_new in init.add_certificates(arguments.directory, gateways, arguments.client, **options).items():
@@ -153,16 +161,16 @@ def _revoke(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"role": role, "name": name, "fenced": fenced})
         return DONE
-    print(f"all certificates of {role} {name} that exist now are revoked")
+    print(f"all existing certificates of {role} {name} are revoked")
     if fenced:
-        print("its session is fenced, and its image numbers are sealed")
+        print("the gateway's session is fenced, and its ID blocks are sealed")
     replacing = f"raftreg certificate add {shlex.quote(str(directory))} --replace"
     reissue_commands = {
         "gateway": f"{replacing} --gateway {name}={zone or 'ZONE'}",
         "client": f"{replacing} --client {name}",
         "operator": f"{replacing} --operator",
     }
-    print(f"for a new one, run\n  {reissue_commands.get(role, f'raftreg {role} add {name} ...')}")
+    print(f"to issue a new certificate, run\n  {reissue_commands.get(role, f'raftreg {role} add {name} ...')}")
     return DONE
 
 
@@ -185,7 +193,7 @@ def _list(arguments: argparse.Namespace) -> int:
 def _renew(arguments: argparse.Namespace) -> int:
     files = None if arguments.tls is None else tls_directory(arguments.tls)
     if files is None:
-        raise WrongUsage("which certificate? use --tls DIR")
+        raise WrongUsage("name the certificate to renew: use --tls DIR")
     holder = Holder(files)
 
     async def renew() -> None:
@@ -197,12 +205,12 @@ def _renew(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
     end = datetime.datetime.fromtimestamp(holder.ends()[0], datetime.UTC).date()
-    return print_result(arguments, {"end": str(end)}, f"{files.cert} ends on {end} now")
+    return print_result(arguments, {"end": str(end)}, f"{files.cert} now expires on {end}")
 
 
 def _extend(arguments: argparse.Namespace) -> int:
     extended = certificates.extended(certificates.load_authority(arguments.directory))
     file = arguments.directory / "ca.pem"
     replace_file(file, certificates.certificate_pem(extended).decode())
-    print(f"{file} ends on {extended.not_valid_after_utc.date()} now; copy it over every ca.pem of the cluster")
+    print(f"{file} now expires on {extended.not_valid_after_utc.date()}; copy it over every ca.pem of the cluster")
     return DONE

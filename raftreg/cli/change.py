@@ -45,9 +45,13 @@ def add(commands: Commands) -> None:
         "at the end. While no peer responds, the command waits. Exit status 4 if changes after the cursor were "
         "removed: read all images again.",
     )
-    tail.add_argument("--after", metavar="CURSOR", help="EPOCH.REVISION; default: the latest change")
+    tail.add_argument(
+        "--after", metavar="CURSOR", help="start after this cursor, EPOCH.REVISION; default: the latest change"
+    )
     tail.add_argument("--count", type=count, metavar="N", help="exit after N changes")
-    tail.add_argument("--kind", action="append", default=[], choices=KINDS, help="kind of changes; may be repeated")
+    tail.add_argument(
+        "--kind", action="append", default=[], choices=KINDS, help="only changes of this kind; may be repeated"
+    )
     tail.add_argument(
         "--tenant",
         action="append",
@@ -56,7 +60,11 @@ def add(commands: Commands) -> None:
         help="only images that this project owns or sees, and its quota; may be repeated",
     )
     tail.add_argument(
-        "--visibility", action="append", default=[], choices=VISIBILITIES, help="visibility of images; may be repeated"
+        "--visibility",
+        action="append",
+        default=[],
+        choices=VISIBILITIES,
+        help="only images with this visibility; may be repeated",
     )
 
 

@@ -128,7 +128,9 @@ def duration_s(text: str) -> int:
 
 def add_peer_config(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("directory", metavar="DIR", type=Path, nargs="?", help=f"the directory with {config.FILE_NAME}")
-    parser.add_argument("--config", type=Path, metavar="FILE", help=f"instead of DIR; default ${CONFIG_VARIABLE}")
+    parser.add_argument(
+        "--config", type=Path, metavar="FILE", help=f"the configuration, instead of DIR; default ${CONFIG_VARIABLE}"
+    )
 
 
 def add_connection(parser: argparse.ArgumentParser) -> None:

@@ -54,7 +54,7 @@ def _show(answers: dict[str, dict[str, Any] | errors.RegistryError]) -> None:
     table = Table(*_COLUMNS)
     for url, answer in answers.items():
         if isinstance(answer, errors.RegistryError):
-            table.add_row(escape(url), "[red]away[/]", "", "", "")
+            table.add_row(escape(url), "[red]unreachable[/]", "", "", "")
         else:
             row = _document(answer)
             table.add_row(row["name"], row["role"], str(row["term"]), str(row["applied"]), row["digest"] or "")

@@ -72,7 +72,9 @@ def _wait_s(text: str) -> int:
     try:
         return duration_s(text)
     except argparse.ArgumentTypeError:
-        raise argparse.ArgumentTypeError(f"{text!r} is no duration like 30m or 2h; name images before --wait") from None
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a duration like 30m or 2h; name images before --wait"
+        ) from None
 
 
 def _run(arguments: argparse.Namespace) -> int:
@@ -97,7 +99,9 @@ async def _read(client: Client, arguments: argparse.Namespace) -> DistributionRe
         return await client.distribution(arguments.images, arguments.zone, names=names)
     except errors.NotFound as error:
         if error.code == "unknown_route":
-            raise errors.LevelNotInForce(f"this needs feature level {LEVEL}: upgrade the registry first") from None
+            raise errors.LevelNotInForce(
+                f"this command needs feature level {LEVEL}: upgrade the registry first"
+            ) from None
         raise
 
 
@@ -125,7 +129,10 @@ async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionRe
                 if _is_final(report) and began >= min(changed_at + SETTLE_S, deadline):
                     return report
                 if began >= deadline:
-                    print(f"raftreg: not complete after {duration_in_words(arguments.wait)}", file=sys.stderr)
+                    print(
+                        f"raftreg: the distribution is not complete after {duration_in_words(arguments.wait)}",
+                        file=sys.stderr,
+                    )
                     return report
                 images = report["images"]
                 progress(sum(image["held"]["count"] for image in images), sum(image["zones"] for image in images))
@@ -150,7 +157,7 @@ async def _require_publishers(client: Client, report: DistributionReport, waited
                 lags[row["zone"]] = write_lag_s(row["silent_s"], msgspec.convert(row["report"], ZoneReport))
     for zone, lag_s in lags.items():
         if lag_s is None or lag_s > waited_s:
-            message = f"zone {zone} has yet to confirm that it has no pending write that moves the name"
+            message = f"zone {zone} has yet to confirm that no pending write gives the name to another image"
             report["absent"].append({"state": "uploading", "message": message})
             report["complete"] = False
 

@@ -31,7 +31,11 @@ def add(commands: Commands) -> None:
         "valid for an hour, and the first machine that uses it can act as this gateway. Run the command again to get "
         "another token.",
     )
-    adding.add_argument("name", metavar="NAME", help="unique in all zones; the gateways of a group share one name")
+    adding.add_argument(
+        "name",
+        metavar="NAME",
+        help="the gateway's name, unique across all zones; the gateways of a group share one name",
+    )
     adding.add_argument("--zone", required=True, help="a new or an existing zone, such as the region in Keystone")
 
 

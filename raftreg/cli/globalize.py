@@ -25,17 +25,17 @@ def add(verbs: Commands) -> None:
         "can be repeated. `raftreg image list --filter listed_in=ZONE` shows the images beforehand, and `raftreg "
         "image update --listed-in ZONE` undoes the change.",
     )
-    parser.add_argument("images", nargs="*", metavar="IMAGE", help="number or UUID")
+    parser.add_argument("images", nargs="*", metavar="IMAGE", help="an image's number or UUID")
     parser.add_argument("--zone", help="instead of IMAGE: all images that this zone lists")
-    parser.add_argument("--owner", metavar="PROJECT", help="with --zone: only those of this project")
-    parser.add_argument("--visibility", choices=VISIBILITIES, help="with --zone: only those with this visibility")
+    parser.add_argument("--owner", metavar="PROJECT", help="with --zone: only images of this project")
+    parser.add_argument("--visibility", choices=VISIBILITIES, help="with --zone: only images with this visibility")
 
 
 def _run(arguments: argparse.Namespace) -> int:
     if bool(arguments.images) == bool(arguments.zone):
         raise WrongUsage("name either images or --zone ZONE")
     if arguments.images and (arguments.owner or arguments.visibility):
-        raise WrongUsage("--owner and --visibility go with --zone")
+        raise WrongUsage("--owner and --visibility can be used only with --zone")
     count = ask(arguments, lambda client: _globalize(client, arguments))
     line = f"{count} more {'image is' if count == 1 else 'images are'} listed in all zones"
     return print_result(arguments, {"images": count}, line)

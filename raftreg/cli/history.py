@@ -30,18 +30,18 @@ def add(verbs: Commands) -> None:
         description="It also works for a deleted image, for at least 400 days (limits.history_keep_s). The times show "
         "when the registry received each write. Look for a request's ID in the log of the zone's gateway.",
     )
-    parser.add_argument("image", metavar="IMAGE", help="its number or UUID")
+    parser.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
 
 
 def _history(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: client.image_history(arguments.image))
     lines = [f"image {found['number']} ({found['uuid'] or 'deleted'})"]
     if not found["acts"] or found["acts"][0]["act"] != "created":
-        lines.append(f"Earlier acts have expired, or were compacted before feature level {history.LEVEL}.")
+        lines.append(f"Earlier history entries have expired, or were compacted before feature level {history.LEVEL}.")
     for act in found["acts"]:
         lines += ["", *_lines(act)]
     if not found["is_kept"]:
-        lines += ["", "Acts are forgotten with the changefeed until you run `raftreg level raise`."]
+        lines += ["", "History is lost when the changefeed is compacted, until you run `raftreg level raise`."]
     return print_result(arguments, found, *map(printable, lines))
 
 
@@ -54,6 +54,6 @@ def _lines(act: Act) -> list[str]:
         "zone": act["zone"],
         "certificate": act["certificate"],
         "request": act["request_id"],
-        "more": f"{act['more']} further acts of this kind until {moment(act['until'])}" if act["until"] else None,
+        "more": f"{act['more']} further actions of this kind until {moment(act['until'])}" if act["until"] else None,
     }
     return lines + [f"  {name:<12}{value}" for name, value in values.items() if value]

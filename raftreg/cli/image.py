@@ -51,7 +51,7 @@ def add(commands: Commands) -> None:
     verbs = add_noun(commands, "image", "show, create, change and delete images", _EXAMPLES)
     _add_list(verbs)
     show = add_command(verbs, "show", "show an image, by number or UUID", _show)
-    show.add_argument("image", metavar="IMAGE", help="its number or UUID")
+    show.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
     history.add(verbs)
     _add_create(verbs)
     _add_update(verbs)
@@ -82,11 +82,11 @@ def _add_list(verbs: Commands) -> None:
         default=[],
         type=pair,
         metavar="NAME=VALUE",
-        help=f"an exact value of {', '.join(EQUAL)} or properties.NAME; or a bound, NAME_min or NAME_max, of "
+        help=f"filter by an exact value of {', '.join(EQUAL)} or properties.NAME; or a bound, NAME_min or NAME_max, of "
         f"{', '.join(BETWEEN)}; may be repeated",
     )
     listing.add_argument(
-        "--sort", default="created_at:desc", metavar="KEY[:asc|:desc]", help=f"one of {', '.join(SORT_KEYS)}"
+        "--sort", default="created_at:desc", metavar="KEY[:asc|:desc]", help=f"sort by one of {', '.join(SORT_KEYS)}"
     )
     listing.add_argument("--limit", type=int, default=50, help="show at most this many images; default 50")
     listing.add_argument("--marker", type=int, help="number of the last image of the previous page")
@@ -100,12 +100,12 @@ def _add_create(verbs: Commands) -> None:
         _create,
         description="The image is queued until its data is uploaded through a gateway.",
     )
-    create.add_argument("--id", metavar="UUID", help="default: a new UUID")
+    create.add_argument("--id", metavar="UUID", help="the image's UUID; default: a new UUID")
     create.add_argument(
         "--home-zone", metavar="ZONE", help="the zone that can change the image during a partition; default: none"
     )
     _add_attributes(create)
-    create.add_argument("--tag", action="append", default=[], metavar="TAG", help="may be repeated")
+    create.add_argument("--tag", action="append", default=[], metavar="TAG", help="add this tag; may be repeated")
 
 
 def _add_update(verbs: Commands) -> None:
@@ -117,11 +117,15 @@ def _add_update(verbs: Commands) -> None:
         description="With --base-version, and for changes of tags, the command fails if the same attribute was changed "
         "since: show the image again first.",
     )
-    update.add_argument("image", metavar="IMAGE", help="its number or UUID")
+    update.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
     _add_attributes(update)
-    update.add_argument("--remove-property", action="append", default=[], metavar="NAME", help="may be repeated")
+    update.add_argument(
+        "--remove-property", action="append", default=[], metavar="NAME", help="remove this property; may be repeated"
+    )
     update.add_argument("--tag", action="append", default=[], metavar="TAG", help="add this tag; may be repeated")
-    update.add_argument("--remove-tag", action="append", default=[], metavar="TAG", help="may be repeated")
+    update.add_argument(
+        "--remove-tag", action="append", default=[], metavar="TAG", help="remove this tag; may be repeated"
+    )
     update.add_argument(
         "--listed-in", action="append", metavar="ZONE", help="list the image only in this zone; may be repeated"
     )
@@ -138,7 +142,7 @@ def _add_update(verbs: Commands) -> None:
         help="reset the status to queued, after an upload that Glance never finished",
     )
     update.add_argument("--base-version", type=count, metavar="VERSION", help="the version that the change is based on")
-    update.add_argument("--force", action="store_true", help="even if the home zone is unreachable")
+    update.add_argument("--force", action="store_true", help="change the image even if its home zone is unreachable")
 
 
 def _add_attributes(parser: argparse.ArgumentParser) -> None:
@@ -157,7 +161,12 @@ def _add_attributes(parser: argparse.ArgumentParser) -> None:
         group.add_argument(f"--{yes}", dest=attribute, action="store_const", const=True, help=help_text)
         group.add_argument(f"--{no}", dest=attribute, action="store_const", const=False, help=f"undo --{yes}")
     parser.add_argument(
-        "--property", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"
+        "--property",
+        action="append",
+        default=[],
+        type=pair,
+        metavar="NAME=VALUE",
+        help="set this property; may be repeated",
     )
     add_key(parser)
 
@@ -170,8 +179,8 @@ def _add_delete(verbs: Commands) -> None:
         _delete,
         description="Its number and UUID are never used again. A protected image must be unprotected first.",
     )
-    delete.add_argument("image", metavar="IMAGE", help="its number or UUID")
-    delete.add_argument("--force", action="store_true", help="even if the home zone is unreachable")
+    delete.add_argument("image", metavar="IMAGE", help="the image's number or UUID")
+    delete.add_argument("--force", action="store_true", help="delete the image even if its home zone is unreachable")
     add_key(delete)
 
 

@@ -31,16 +31,20 @@ def add(commands: Commands) -> None:
     )
     parser.add_argument("directory", metavar="DIR", type=Path, help="where to write the cluster's files")
     parser.add_argument(
-        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+        "--peer",
+        action="append",
+        default=[],
+        metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
+        help="a voter's name and addresses; once for each voter",
     )
     parser.add_argument(
         "--observer", action="append", default=[], metavar="NAME=API_HOST:PORT", help="a read replica; may be repeated"
     )
     parser.add_argument(
-        "--gateway", action="append", default=[], metavar="NAME=ZONE", help="create a certificate with this name"
+        "--gateway", action="append", default=[], metavar="NAME=ZONE", help="create a certificate for this gateway"
     )
     parser.add_argument(
-        "--client", action="append", default=[], metavar="NAME", help="create a certificate with this name"
+        "--client", action="append", default=[], metavar="NAME", help="create a certificate for this client"
     )
     parser.add_argument(
         "--level",

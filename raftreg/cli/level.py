@@ -36,7 +36,9 @@ def add(commands: Commands) -> None:
         "releases can't read the state: a downgrade needs a backup from before the change. If the command is "
         "interrupted, run it again.",
     )
-    raising.add_argument("--to", type=count, metavar="LEVEL", help="default: the highest that voters support")
+    raising.add_argument(
+        "--to", type=count, metavar="LEVEL", help="the new feature level; default: the highest that voters support"
+    )
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -93,4 +95,4 @@ def next_step(levels: dict[str, Any]) -> list[str]:
 def _supported(member: dict[str, Any]) -> str:
     if member["level"] is not None:
         return str(member["level"])
-    return "not heard yet" if member["kind"] == "gateway" else "away"
+    return "no heartbeat yet" if member["kind"] == "gateway" else "unreachable"

@@ -144,7 +144,7 @@ def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
 def _parse_definition(document: Any) -> tuple[str, dict[str, Any]]:
     """Validate the JSON document of a metadata definition; return its namespace and definition. Raises Invalid."""
     if not isinstance(document, dict):
-        raise Invalid("it must be a JSON object")
+        raise Invalid("the file must contain a JSON object")
     definition = {"visibility": "public", **_writable_fields(document)}
     for part in ("objects", "tags", "resource_type_associations"):
         if isinstance(definition.get(part), list):

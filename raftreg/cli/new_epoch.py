@@ -19,7 +19,11 @@ from raftreg.stored_peer import Configured, StoredPeer
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+        "--peer",
+        action="append",
+        default=[],
+        metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
+        help="a voter's name and addresses; once for each voter",
     )
     parser.add_argument(
         "--id-floor",
@@ -43,9 +47,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedPeer]) -> None:
     """Validate the options --id-floor and --peer for the peer `first`, which gets the state. Raises InitError."""
     if arguments.id_floor is not None and arguments.id_floor < 1:
-        raise InitError("--id-floor is an image number: 1 or more")
+        raise InitError("--id-floor must be an image number of 1 or more")
     if peers and first.settings.declared:
-        raise InitError(f"{first.file} declares the voters: name only this peer, and leave out --peer")
+        raise InitError(f"{first.file} declares the voters statically: name only this peer, and leave out --peer")
     if peers:
         init.check_plan(init.Plan(peers))
         if first.settings.name not in {planned.name for planned in peers}:
@@ -77,7 +81,7 @@ def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
     print(f"  IDs and image numbers continue above {start - 1 if id_floor else start}")
     if next_id < 2**31 <= start + EPOCH_IDS_SKIPPED:  # uncertain log entries skip as many again
         print(
-            f"  they {'leave' if start >= 2**31 else 'may leave'} the 32-bit range for good. If clients need that "
+            f"  IDs {'leave' if start >= 2**31 else 'may leave'} the 32-bit range permanently. If clients need that "
             "range (Images API v1), repeat this command before you start a peer, with --id-floor N just above all IDs "
             "that were ever issued"
         )
@@ -91,7 +95,7 @@ def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
     if arguments.yes:
         return
     if not sys.stdin.isatty():
-        raise InitError("nothing was changed: repeat it with --yes to accept the losses")
+        raise InitError("nothing was changed: repeat the command with --yes to accept the data loss")
     if input(f"type the cluster's ID ({cluster_id}) to begin a new epoch: ").strip() != cluster_id:
         raise InitError("that is not the cluster's ID; nothing was changed")
 
@@ -123,7 +127,7 @@ def finish(
     else:
         print(f"  start it with: raftreg serve {first.file.parent}")
         print("  add voters with: raftreg peer add")
-    print("  never start a voter of the old epoch again: it can't join, but would still answer clients")
+    print("  never start a voter of the old epoch again: it can't join, but would still serve clients")
     print(f"  write this down: a later restore in new directories needs --epoch {identity.epoch + recovery.EPOCH_STEP}")
 
 

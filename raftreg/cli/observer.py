@@ -40,7 +40,11 @@ def add(commands: Commands) -> None:
     adding.add_argument("directory", metavar="DIR", type=Path, help="the directory that `raftreg init` wrote")
     adding.add_argument("observer", metavar="NAME=API_HOST:PORT", help="the observer's name and API address")
     adding.add_argument(
-        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+        "--peer",
+        action="append",
+        default=[],
+        metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
+        help="a voter's name and addresses; once for each voter",
     )
     adding.add_argument("--offline", action="store_true", help="don't check that the address is unused")
 

@@ -74,9 +74,15 @@ def add(commands: Commands) -> None:
     change.add_argument(
         "directory", metavar="DIR", type=Path, nargs="?", help="directory of the cluster (with ca.key) or of a peer"
     )
-    change.add_argument("--config", type=Path, metavar="PATH", help=f"instead of DIR; default ${CONFIG_VARIABLE}")
     change.add_argument(
-        "--peer", action="append", default=[], metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT", help="once for each voter"
+        "--config", type=Path, metavar="PATH", help=f"the configuration, instead of DIR; default ${CONFIG_VARIABLE}"
+    )
+    change.add_argument(
+        "--peer",
+        action="append",
+        default=[],
+        metavar="NAME=RAFT_HOST:PORT,API_HOST:PORT",
+        help="a voter's name and addresses; once for each voter",
     )
     change.add_argument(
         "--after", metavar="SET", help="the former voter set, as printed by the command on the first machine"
@@ -265,7 +271,7 @@ def _after_recovery(change: Change, others: list[str]) -> list[str]:
     if others:
         creating = f"on the machine with ca.key, to create {', '.join(others)}: {_command(change, 'CLUSTER-DIR')}"
         lines.append(f"  only if their directories are lost, first of all {creating}")
-    return [*lines, "  at last: raftreg verify --config DIR"]
+    return [*lines, "  finally: raftreg verify --config DIR"]
 
 
 def _command(change: Change, directory: str) -> str:

@@ -57,7 +57,7 @@ def add(commands: Commands) -> None:
         "have data in that zone are read, and all their copies there count. Caches and staged data are not included: "
         "`zonegw status --json` shows them.",
     )
-    usage.add_argument("--zone", metavar="ZONE", help="default: all zones")
+    usage.add_argument("--zone", metavar="ZONE", help="count only the data in this zone; default: all zones")
     usage.add_argument("--limit", type=count, default=20, metavar="N", help="show at most N projects; default 20")
     show = add_command(verbs, "show", "show what a project owns, and its quota", _show)
     show.add_argument("project", metavar="PROJECT", help="the project's ID")
@@ -167,7 +167,7 @@ def _set(arguments: argparse.Namespace) -> int:
     name = quoted(done["project"])
     lines = []
     if done["project"] != arguments.project:
-        lines.append(f"{quoted(arguments.project)} is read as {name}; --exact takes it as it is.")
+        lines.append(f"{quoted(arguments.project)} is read as {name}; --exact takes it literally.")
     lines.append(f"the quota of project {name} {'would be' if arguments.dry_run else 'is'} set")
     for what in ("images", "bytes"):
         new, old = (_amount(what, limits[f"{what}_max"]) for limits in (done, done["before"]))

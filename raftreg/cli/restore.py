@@ -48,7 +48,7 @@ def add(commands: Commands) -> None:
         examples=_EXAMPLES,
         connected=False,
     )
-    parser.add_argument("file", metavar="FILE", type=Path, help="a backup")
+    parser.add_argument("file", metavar="FILE", type=Path, help="the backup file to restore")
     parser.add_argument("directories", metavar="DIR", type=Path, nargs="+", help="directory of a peer without a store")
     new_epoch.add_options(parser)
 
@@ -114,7 +114,8 @@ def _restore_first_peer(
     print(verdict(file, label, rows, lacking))
     if unknown := sorted({*label.voters} - first.settings.api_peers.keys()):
         print(
-            f"  {', '.join(unknown)} voted too, at addresses that {first.file} doesn't name: stop them for good first"
+            f"  the backup also lists the voters {', '.join(unknown)}, whose addresses are not in {first.file}: "
+            "stop them permanently first"
         )
     for line in losses() + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
         print(f"  {line}")

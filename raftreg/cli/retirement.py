@@ -79,7 +79,7 @@ def add(verbs: Commands) -> None:
     retire.add_argument("zone", metavar="ZONE", help="the zone to retire")
     retire.add_argument("--new-home", required=True, metavar="ZONE", help="the new home zone of its images")
     retire.add_argument("--dry-run", action="store_true", help="only print the report; works for a live zone too")
-    retire.add_argument("--force", action="store_true", help="even if the zone is live")
+    retire.add_argument("--force", action="store_true", help="retire the zone even if it is live")
 
 
 def _retire(arguments: argparse.Namespace) -> int:
@@ -199,15 +199,21 @@ def _print(report: Report) -> None:
         print_table(rows_table(_LOST_COLUMNS, lost[:LOST_SHOWN_MAX]))
         if len(lost) > LOST_SHOWN_MAX:
             print(f"and {len(lost) - LOST_SHOWN_MAX} more: use --json, or `raftreg image lost`")
-        print(f"They are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves their data.")
+        print(
+            f"These images are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves "
+            "their data."
+        )
         if report["held_by"] is not None:
-            print("A zone that has pinned or prefetched one of them registers it as a copy after the retirement.")
+            print("A zone that has pinned or prefetched such an image registers it as a copy after the retirement.")
             for uuid, zones in report["held_by"].items():
                 print(f"zones that report holding {uuid} include {', '.join(zones)}")
         if report["unreachable"]:
             print(f"Unreachable, and counted as they last reported: {', '.join(report['unreachable'])}.")
     if report["listed"]:
-        print(f"Other zones list backups that they hold. For the rest, run `raftreg image globalize --zone {zone}`.")
+        print(
+            "Other zones list the backups that they hold. To list this zone's other images there too, run "
+            f"`raftreg image globalize --zone {zone}`."
+        )
     _print_servers(report)
     for note in unregistered.notes(report["unregistered"]):
         print(note)
@@ -236,7 +242,9 @@ def _print_servers(report: Report) -> None:
         print("These servers are not recoverable, or not from their newest backup, or have a note:")
         print_table(servers_table(sorted(problematic, key=lambda server: server["restorable"])[:_SERVERS_SHOWN_MAX]))
     if servers:
-        print(f"`raftreg server list --zone {zone}` lists all, and `raftreg server show ID` shows the recovery point.")
+        print(
+            f"`raftreg server list --zone {zone}` lists all servers; `raftreg server show ID` shows a recovery point."
+        )
     print(f"servers of {zone} that can be restored in another zone: {len(restorable)}{oldest}")
     print(
         f"servers of {zone} that have backups but can't be restored: {len(servers) - len(restorable) - without_backup}"

@@ -55,7 +55,7 @@ a,b.
 The command reads all images to count those that the rule covers, and warns of each option that matches none. It needs
 feature level 4.
 """
-_APPLYING = "The rules are still being applied to existing images: this is not complete yet."
+_APPLYING = "The rules are still being applied to existing images: this report is not complete yet."
 _DRY_RUN = "dry run: nothing was changed"
 _COSTS = {
     "uploaded": "dedup_uploaded_bytes",
@@ -137,13 +137,13 @@ def _retention_s(text: str) -> int:
     if seconds and not any(map(str.isalpha, text)):
         raise argparse.ArgumentTypeError(f"add a unit: {seconds}d for days, or h, m or s")
     if seconds > KEEP_S_MAX:
-        raise argparse.ArgumentTypeError(f"the most is {KEEP_S_MAX // 86_400}d")
+        raise argparse.ArgumentTypeError(f"the longest retention period is {KEEP_S_MAX // 86_400}d")
     return seconds
 
 
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.to_zones is None and arguments.copies is None:
-        raise WrongUsage("say where the images live: --to ZONE, or --copies 2")
+        raise WrongUsage("the rule needs a destination for the copies: --to ZONE, or --copies 2")
     done = ask(arguments, lambda client: _replace(client, arguments))
     name = done["name"]
     rule = done["rule"]
@@ -201,9 +201,9 @@ def _losses(done: Mapping[str, Any]) -> Iterator[str]:
         return
     before, leaves, alone = (rule_cover.in_words(done[n]) for n in ("covered_before", "leaves", "leaves_without_rule"))
     if not done["leaves"]["images"]:
-        yield f"That covered {before}. No image loses its cover."
+        yield f"The old rule covered {before}. No image loses its coverage."
     else:
-        yield f"That covered {before}. {leaves} lose this cover; of those, no other rule covers {alone}."
+        yield f"The old rule covered {before}. {leaves} lose this coverage; of those, no other rule covers {alone}."
 
 
 def _delete(arguments: argparse.Namespace) -> int:
@@ -211,7 +211,7 @@ def _delete(arguments: argparse.Namespace) -> int:
     outcome = "would be deleted" if arguments.dry_run else "is deleted"
     lines = [f"rule {done['name']} {outcome}; its copies stay as long as their images"]
     if done["replaces"] is not None:  # not after a repetition with --key
-        lines += [f"It ends: {rule_words.in_words(done['replaces'])}", *_losses(done)]
+        lines += [f"The rule was: {rule_words.in_words(done['replaces'])}", *_losses(done)]
     return print_result(arguments, done, *lines, _DRY_RUN if arguments.dry_run else None)
 
 
@@ -292,7 +292,7 @@ def _missing(arguments: argparse.Namespace) -> int:
         for row in report["images"]
     ]
     table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
-    more = "There are more: raise --limit." if report["more"] else None
+    more = "More images lack a copy: raise --limit." if report["more"] else None
     applying = _APPLYING if report["applying"] else None
     return print_result(arguments, report, table, more, *away_lines(report["zones_away"]), applying)
 

@@ -71,14 +71,14 @@ def changes(old: Rule, new: Rule) -> list[str]:
     before_s = old.get("keep_s", 0)
     after_s = new.get("keep_s", 0)
     if after_s < before_s:
-        now = duration_in_words(after_s) if after_s else "no delay"
+        now = duration_in_words(after_s) if after_s else "no retention"
         sentences.append(
             f"--keep gets shorter: {now} in place of {duration_in_words(before_s)}. Existing copies keep their "
             "retention period."
         )
     ended = [zone for zone in old.get("to_zones", ()) if zone not in new.get("to_zones", ())]
     if "to_zones" in new and ended:
-        sentences.append(f"It makes no more copies in {listed(ended)}. Existing copies stay.")
+        sentences.append(f"The rule makes no more copies in {listed(ended)}. Existing copies stay.")
     if new.get("copies", float("inf")) < old.get("copies", 0):
         sentences.append(f"Images live in {new['copies']} zones in place of {old['copies']}. Existing copies stay.")
     if old.get("store") != new.get("store"):

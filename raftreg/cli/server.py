@@ -78,42 +78,66 @@ _FIRST_COLUMN = f"{'state':13} {'age':7} server"
 _FIELDS = ("server", "name", "project", "zone", "state", "reason")
 _STATE_WORDS = f"{', '.join(ALL_STATES)}, or at_risk for all but safe, deleted and excluded"
 _ZONES_SHOWN_MAX = 20
-_APPLYING = "A change has not reached all servers yet: this is not complete."
+_APPLYING = "A change has not reached all servers yet: this report is not complete."
 
 
 def add(commands: Commands) -> None:
     verbs = add_noun(
-        commands, "server", "which servers are recoverable after a zone loss, and their recovery points", _EXAMPLES
+        commands, "server", "show which servers are recoverable after a zone loss, and their recovery points", _EXAMPLES
     )
-    listing = add_command(verbs, "list", "the servers, the least protected first", _list, description=_LIST)
+    listing = add_command(verbs, "list", "list the servers, the least protected first", _list, description=_LIST)
     _add_filters(listing)
-    listing.add_argument("--max-age", type=_age_s, metavar="TIME", help="for the exit status: 36h, 2d")
-    listing.add_argument("--limit", type=count, default=100, metavar="N", help="the most servers; default 100")
-    showing = add_command(verbs, "show", "a server's state, and where its backups are", _show)
-    showing.add_argument(
-        "server", metavar="ID_OR_NAME", help="a name is looked for among all servers, or the project's"
+    listing.add_argument(
+        "--max-age",
+        type=_age_s,
+        metavar="TIME",
+        help="exit with status 5 if a server's newest copy is older than this: 36h, 2d",
     )
-    showing.add_argument("--project", type=_project_id, metavar="ID", help="if several projects claim the server")
+    listing.add_argument("--limit", type=count, default=100, metavar="N", help="show at most N servers; default 100")
+    showing = add_command(verbs, "show", "show a server's state, and where its backups are", _show)
+    showing.add_argument("server", metavar="ID_OR_NAME", help="the server's ID in Nova, or its name")
+    showing.add_argument(
+        "--project", type=_project_id, metavar="ID", help="only servers of this project, if several match"
+    )
     forgetting = add_command(
-        verbs, "forget", "take servers that are gone out of the report", _forget, description=_FORGET
+        verbs, "forget", "remove servers that no longer exist from the report", _forget, description=_FORGET
     )
     forgetting.add_argument("servers", nargs="*", metavar="ID", type=_server_id, help="the servers' IDs in Nova")
     _add_filters(forgetting)
-    forgetting.add_argument("--older-than", type=_age_s, metavar="TIME", help="without a backup for so long: 30d")
-    forgetting.add_argument("--yes", action="store_true", help="forget the servers that options choose; else list them")
-    forgetting.add_argument("--lose-last-copies", action="store_true", help="even if that removes their only data")
-    forgetting.add_argument("--runs", action="store_true", help="forget no server, but expect no further run in --zone")
+    forgetting.add_argument(
+        "--older-than", type=_age_s, metavar="TIME", help="only servers whose last backup is older than this: 30d"
+    )
+    forgetting.add_argument(
+        "--yes", action="store_true", help="forget the servers that the filters select, instead of only listing them"
+    )
+    forgetting.add_argument(
+        "--lose-last-copies",
+        action="store_true",
+        help="forget servers even if that removes their only remaining backup",
+    )
+    forgetting.add_argument(
+        "--runs", action="store_true", help="forget no server, but stop expecting backup runs in --zone"
+    )
 
 
 def _add_filters(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--zone", dest="zones", action="extend", type=_words, metavar="ZONE", help="of these zones")
-    parser.add_argument("--project", type=_project_id, metavar="ID", help="of this project")
-    parser.add_argument("--state", dest="states", action="extend", type=_states, metavar="STATE", help=_STATE_WORDS)
+    parser.add_argument(
+        "--zone", dest="zones", action="extend", type=_words, metavar="ZONE", help="only servers of these zones"
+    )
+    parser.add_argument("--project", type=_project_id, metavar="ID", help="only servers of this project")
+    parser.add_argument(
+        "--state",
+        dest="states",
+        action="extend",
+        type=_states,
+        metavar="STATE",
+        help=f"only servers in these states: {_STATE_WORDS}",
+    )
 
 
 def _words(text: str) -> list[str]:
     if not (words := [word.strip() for word in text.split(",") if word.strip()]):
-        raise argparse.ArgumentTypeError("it is empty")
+        raise argparse.ArgumentTypeError("the list is empty; give one or more values, separated by commas")
     return words
 
 
@@ -137,7 +161,7 @@ def _server_id(text: str) -> str:
 def _project_id(text: str) -> str:
     """Normalize a project ID, for argparse. An ID with dashes is only stripped, since the dashes may be part of it."""
     if "," in text:
-        raise argparse.ArgumentTypeError("name one project")
+        raise argparse.ArgumentTypeError("name one project, not a list")
     return text.strip() if "-" in text else project_id(text)
 
 
@@ -212,7 +236,7 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
     if sums["applying"]:
         return _APPLYING
     if not sums["servers"] and not any(sums.get("exempt", {}).values()):
-        return "No such server has a backup. --project takes a project's ID, not its name."
+        return "No matching server has a backup. --project takes a project's ID, not its name."
     if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
         return f"At risk: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
     if max_age_s is not None and (sums["without_copy"] or (sums["oldest_s"] or 0) > max_age_s):
@@ -335,7 +359,7 @@ def _show(arguments: argparse.Namespace) -> int:
         fields["recovery point"] = "none" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
         if copy is not None and not server["restorable"]:
             fields["recovery point"] += (
-                ", but a restore leaves it out" if server["state"] == "deleted" else ", but not now"
+                ", but a restore leaves it out" if server["state"] == "deleted" else ", but it can't be restored now"
             )
         fields["age"] = None if server["age_s"] is None else age(server["age_s"])
         if (quiesced := server.get("quiesced")) is not None:
@@ -346,7 +370,7 @@ def _show(arguments: argparse.Namespace) -> int:
         if copy is not None and copy["deleted"]:
             deleted = {backup["uuid"] for backup in server["backups"] if backup["deleted"]}
             for uuid in (uuid for uuid in server.get("disks", [copy["uuid"]]) if uuid in deleted):
-                parts.append(f"`zonegw data undelete {uuid}` in {copy['zones'][0]} makes it an image again.")
+                parts.append(f"`zonegw data undelete {uuid}` in {copy['zones'][0]} restores the deleted backup.")
     print_result(arguments, {"servers": servers}, *parts)
     return DONE if all(server["state"] in ("safe", *EXEMPT) for server in servers) else AT_RISK
 

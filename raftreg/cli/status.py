@@ -144,7 +144,7 @@ def _table(answers: dict[str, Any]) -> Table:
     table = Table(*_COLUMNS, title=_title(answers))
     for url, answer in answers.items():
         if _failed(answer):
-            table.add_row(url, "[red]away[/]", *[""] * (len(_COLUMNS) - 2))
+            table.add_row(url, "[red]unreachable[/]", *[""] * (len(_COLUMNS) - 2))
         else:
             table.add_row(*row_of(answer))
     for row in _observer_rows(answers):

@@ -63,7 +63,7 @@ async def read_rule(
             options.append(option)
         else:
             options += meant
-            notes.append(f"{option} is read as {' '.join(map(str, meant))}; --exact takes it as it is.")
+            notes.append(f"{option} is read as {' '.join(map(str, meant))}; --exact takes it literally.")
     for flag, name, value in dict.fromkeys(options):
         if flag != "--property":
             rule.setdefault(f"{flag.removeprefix('--')}s", []).append(value)

@@ -298,7 +298,7 @@ def _offline(arguments: argparse.Namespace) -> int:
             print(finding)
         for name in report.archive_missing:
             print(f"archive file {name} is missing or corrupt")
-        lacking = "the database is sound: start the peer, then `raftreg verify --scrub` has it fetch these files"
+        lacking = "the database is sound: start the peer, then run `raftreg verify --scrub` to fetch these files"
         sound = lacking if report.archive_missing else "sound"
-        print("corrupt: move the directory away and run `raftreg rejoin`" if report.findings else sound)
+        print("the database is corrupt: move the directory away and run `raftreg rejoin`" if report.findings else sound)
     return FAILED if report.findings or report.archive_missing else DONE

@@ -62,8 +62,8 @@ def add_verbs(verbs: Commands) -> None:
     )
     moving.add_argument("name", metavar="NAME", help="the peer's name")
     for parser in (adding, replacing, moving):
-        parser.add_argument("--raft", required=True, metavar="HOST:PORT", help="its address for the other peers")
-        parser.add_argument("--api", required=True, metavar="HOST:PORT", help="its address for clients")
+        parser.add_argument("--raft", required=True, metavar="HOST:PORT", help="the peer's address for the other peers")
+        parser.add_argument("--api", required=True, metavar="HOST:PORT", help="the peer's address for clients")
     for parser in (adding, replacing):
         parser.add_argument(
             "--no-wait",
@@ -93,7 +93,7 @@ async def _replace_voter(registry: Client, arguments: argparse.Namespace) -> int
     voters = await _voters(registry)
     old = arguments.old
     if old not in voters and old not in await registry.removed_voters():
-        raise InitError(f"{old} is no voter; the voters are {', '.join(voters)}")
+        raise InitError(f"{old} is not a voter; the voters are {', '.join(voters)}")
     if old == arguments.name and old in voters and voters[old]["votes"]:
         if voters[old]["connected"]:
             raise InitError(
@@ -147,7 +147,7 @@ async def _add_voter(registry: Client, arguments: argparse.Namespace) -> int:
             print(f"on the machine of {name}, within an hour:\n")
             print(f"  raftreg join {token} DIR\n  raftreg serve DIR\n", flush=True)
             if not arguments.no_wait:
-                print("waiting for it. You can press Ctrl-C and repeat this command later", flush=True)
+                print("waiting for the new peer. You can press Ctrl-C and repeat this command later", flush=True)
                 print(f"to give up, run `raftreg peer remove {name}`", flush=True)
     if not arguments.no_wait:
         await _promote_when_ready(registry, name)
@@ -253,8 +253,8 @@ async def _await_change(change: Awaitable[T]) -> T:
         return await change
     except errors.OutcomeUnknown as error:
         raise errors.OutcomeUnknown(
-            f"no majority has confirmed that: {error.message}. Start the voters that are down (see `raftreg peer "
-            "list`) and repeat the command. If a majority is lost for good, use `raftreg recover`"
+            f"no majority has confirmed the change: {error.message}. Start the voters that are down (see `raftreg peer "
+            "list`) and repeat the command. If a majority is permanently lost, use `raftreg recover`"
         ) from None
 
 

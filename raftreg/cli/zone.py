@@ -42,8 +42,9 @@ def add(commands: Commands) -> None:
         "list",
         "list all zones; a zone is `live` if one of its gateways has sent a heartbeat within the lease",
         _list,
-        description="A gateway that is `away` has sent no heartbeat within the lease. A group counts as one gateway. "
-        "`endpoint` is the URL given to `zone add`, or else the address at which the gateways serve other zones.",
+        description="A gateway is `unreachable` if it has sent no heartbeat within the lease. A group counts as one "
+        "gateway. `endpoint` is the URL given to `zone add`, or else the address at which the gateways serve other "
+        "zones.",
     )
     show = add_command(verbs, "show", "show a zone with its gateways", _show)
     show.add_argument("zone", metavar="ZONE", help="the zone's name")
@@ -57,7 +58,12 @@ def add(commands: Commands) -> None:
     adding.add_argument("zone", metavar="ZONE", help="the new zone's name")
     adding.add_argument("--zone-endpoint", metavar="URL", help="URL of the zone's Images API")
     adding.add_argument(
-        "--capability", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"
+        "--capability",
+        action="append",
+        default=[],
+        type=pair,
+        metavar="NAME=VALUE",
+        help="a capability of the zone; may be repeated",
     )
     add_key(adding)
     retirement.add(verbs)
@@ -103,7 +109,9 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
 def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:
     """Format a zone as a row of `zone list`. `live_gateways` is None if no leader responded."""
     names = sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked"))
-    gateways = ", ".join(name if live_gateways is None or name in live_gateways else f"{name} (away)" for name in names)
+    gateways = ", ".join(
+        name if live_gateways is None or name in live_gateways else f"{name} (unreachable)" for name in names
+    )
     endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))
     readable = {"since": moment(zone["since"]), "gateways": gateways, "endpoint": endpoint, "retired": _retired(zone)}
     return {**zone, **readable}

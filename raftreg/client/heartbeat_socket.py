@@ -64,7 +64,7 @@ class HeartbeatSocket:
             async with asyncio.timeout(_OPEN_MAX_S):
                 socket = await session.ws_connect(url, headers=headers, max_msg_size=_ANSWER_BYTES_MAX)
         except (aiohttp.ClientError, OSError) as error:
-            logger.info("heartbeats stay single requests, since %s opens no WebSocket: %s", url, cause_of(error))
+            logger.info("can't open a WebSocket to %s, so heartbeats use HTTP requests: %s", url, cause_of(error))
             return
         try:
             self._idle_socket = socket

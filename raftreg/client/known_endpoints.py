@@ -59,5 +59,5 @@ class KnownEndpoints:
             try:
                 replace_file(self._file, json.dumps({"configured": self._configured, "learnt": voters}))
             except OSError as error:
-                logger.warning("the registry's endpoints can't be kept for the next start: %s", cause_of(error))
+                logger.warning("the registry's endpoints can't be saved for the next start: %s", cause_of(error))
         return True

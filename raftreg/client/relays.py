@@ -40,7 +40,7 @@ def directory_of(answer: Document) -> Directory:
         for piece in zstandard.ZstdDecompressor().read_to_iter(answer["directory"]):
             data += piece
             if len(data) > _DIRECTORY_BYTES_MAX:
-                raise ValueError(f"it has more than {_DIRECTORY_BYTES_MAX} bytes")
+                raise ValueError(f"the decompressed directory exceeds {_DIRECTORY_BYTES_MAX} bytes")
         return Directory(answer["digest"], {zone["zone"]: zone for zone in msgspec.msgpack.decode(data)["zones"]})
     except (zstandard.ZstdError, msgspec.DecodeError, ValueError, LookupError, TypeError, RecursionError) as error:
         raise errors.InternalError(f"the directory of zones can't be decoded: {error!r}") from None

@@ -553,7 +553,7 @@ async def _only_tls(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandl
     Otherwise a compromised peer could use a voter's URL or a redirect to lead the client to an unauthenticated server.
     """
     if not request.is_ssl():
-        raise aiohttp.ClientConnectorError(request.connection_key, OSError("a peer has named an address without TLS"))
+        raise aiohttp.ClientConnectorError(request.connection_key, OSError("a peer referred to an address without TLS"))
     return await handler(request)
 
 
@@ -563,7 +563,7 @@ def _decode_success(data: bytes, response: aiohttp.ClientResponse, attempt: Atte
         document: Document = wire.decode_answer(data, response.headers.get("Content-Type", ""))
     except errors.BadRequest as error:
         attempt.sent = True
-        raise errors.InternalError(f"{response.url.origin()} sent an answer that can't be decoded: {error}") from None
+        raise errors.InternalError(f"{response.url.origin()} sent a response that can't be decoded: {error}") from None
     return document
 
 
@@ -595,7 +595,7 @@ def error_of(answer: aiohttp.ClientResponse, data: bytes) -> errors.RegistryErro
         document = wire.decode(data, answer.headers.get("Content-Type", ""))
         return errors.from_fields(document["error"], answer.status)
     except (errors.BadRequest, KeyError, TypeError):
-        return errors.InternalError(f"{answer.url.origin()} answered {answer.status} without an error of the registry")
+        return errors.InternalError(f"{answer.url.origin()} responded with HTTP {answer.status}, but no registry error")
 
 
 def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
@@ -606,7 +606,7 @@ def _unreachable(endpoint: Endpoint, error: Exception) -> errors.Unreachable:
 
 def _no_response_error(attempt: Attempt, endpoint: Endpoint, error: Exception) -> errors.RegistryError:
     """Return the error for a request that got no response: Unreachable for a GET, otherwise OutcomeUnknown."""
-    why = f"{endpoint.url} gave no answer: {cause_of(error)}"
+    why = f"{endpoint.url} did not respond: {cause_of(error)}"
     if attempt.method == "GET":
         return errors.Unreachable(why)
     key = attempt.headers.get(wire.HEADER_KEY)

@@ -160,7 +160,7 @@ class ZoneRequests(Requests):
                 return cast(Lease, lease | {"state": _state(response_headers)})
             deadline_s -= time.monotonic() - began
             if deadline_s <= 0:
-                raise errors.Unreachable("no answer in time")
+                raise errors.Unreachable("no peer responded to the heartbeat in time")
         document = await self.request(
             "POST",
             path,

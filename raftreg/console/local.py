@@ -30,7 +30,9 @@ def build_local_app(registry: Client, token: str) -> web.Application:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         given = request.headers.get(TOKEN_HEADER, "").encode(errors="replace")
         if request.path.startswith(wire.PREFIX) and not hmac.compare_digest(given, token.encode()):
-            return _json({"error": {"message": "use the address that `raftreg console` has printed"}}, 401)
+            return _json(
+                {"error": {"message": "invalid token: use the address that `raftreg console` has printed"}}, 401
+            )
         try:
             return await handler(request)
         except errors.RegistryError as error:

@@ -67,10 +67,10 @@ class Answers:
                         await _write_in_pieces(response)
                     await response.write_eof()
         except TimeoutError:
-            broken(request, f"the client reads an answer of {size} bytes too slowly: its connection is closed")
+            broken(request, f"the client reads a response of {size} bytes too slowly: its connection is closed")
             self.connections.cut(request.protocol, "slow_reader")
         except ConnectionError:  # aiohttp notices it by itself
-            broken(request, "the client closed the connection before it had the answer")
+            broken(request, "the client closed the connection before it received the response")
 
 
 def sent_at_once(

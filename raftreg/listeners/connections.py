@@ -293,7 +293,7 @@ class Connections:
                 make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
             )
         except OSError as error:  # includes TLS errors and the timeout
-            logger.debug("a connection from %s ended in its handshake: %r", connection.owner, error)
+            logger.debug("a connection from %s failed during its handshake: %r", connection.owner, error)
             connection.socket.close()
             self._failing[connection.owner] = time.monotonic()
             return
@@ -464,7 +464,7 @@ class Connections:
         if connection.protocol is not None:
             self._by_protocol.pop(connection.protocol, None)
         if connection.turn is not None and not connection.turn.done():
-            connection.turn.set_exception(ConnectionResetError("the client has gone"))
+            connection.turn.set_exception(ConnectionResetError("the client has disconnected"))
         if not connection.is_over:
             self._leave(connection)
             connection.is_over = True
@@ -488,7 +488,7 @@ class Connections:
 
     def refused(self, error: OSError) -> None:
         """Log that `accept` failed for lack of descriptors or memory, and close the least recently used connection."""
-        logger.error("a connection can't be accepted: %s; the longest unused one is closed", error.strerror)
+        logger.error("a connection can't be accepted: %s; closing the least recently used one", error.strerror)
         self._cut_longest_unused("open_files")
 
     def _report(self, owner: str) -> None:
@@ -506,7 +506,7 @@ class Connections:
         logger.warning(
             "connections closed: %s%s; %d are open",
             reasons,
-            f", the last one of {owner}" if owner else "",
+            f", the last one from {owner}" if owner else "",
             self.open,
         )
 

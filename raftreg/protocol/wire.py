@@ -78,7 +78,7 @@ def parse_cursor(text: str) -> Cursor:
         cursor = Cursor(int(epoch), int(revision))
         if max(cursor) <= _NUMBER_MAX:
             return cursor
-    raise errors.BadRequest(f"{text[:60]!r} is no cursor; it looks like 1.4711 (epoch, dot, revision)")
+    raise errors.BadRequest(f"{text[:60]!r} is not a changefeed cursor; use EPOCH.REVISION, such as 1.4711")
 
 
 def check_expected(expected: str | None, cluster_id: str, epoch: int) -> None:

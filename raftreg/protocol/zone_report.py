@@ -62,7 +62,7 @@ def from_query(query: Mapping[str, str]) -> ZoneReport | None:
     try:
         return msgspec.convert(dict(query), ZoneReport, strict=False)
     except (msgspec.ValidationError, UnicodeError) as error:
-        raise errors.BadRequest(f"the report in the query is invalid: {error}") from None
+        raise errors.BadRequest(f"the zone report in the heartbeat's query is invalid: {error}") from None
 
 
 def write_lag_s(silent_s: float | None, report: ZoneReport | None) -> float | None:

@@ -27,7 +27,7 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
         assert guide.path("/etc/inventory/cert.pem", CLIENT).read_bytes() != issued
 
         guide.sh("scp -r 10.0.2.1:/etc/zonegw/tls /root/stolen")
-        assert "its session is fenced" in guide.run("certificates.md", "Revoke a stolen certificate")
+        assert "the gateway's session is fenced" in guide.run("certificates.md", "Revoke a stolen certificate")
         assert "was revoked on" in guide.sh("raftreg image list --tls /root/stolen", status=1)
         guide.until("raftreg zone list | grep fra-1")
         guide.until("zonegw status | grep online", on=FRA)

@@ -173,7 +173,7 @@ def test_maintenance_of_the_registry(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, peers="abc", zones=())
         guide.carried["TOKEN"] = r"raftreg join (\S+)"
-        guide.waiting["^raftreg peer replace"] = "waiting for it"
+        guide.waiting["^raftreg peer replace"] = "waiting for the new peer"
         guide.patient.append("^raftreg verify")
 
         def healthy(voters: str) -> None:

@@ -147,7 +147,7 @@ def test_possible_losses_are_listed_before_anything_changes(survivor: Path) -> N
     assert "a holds the log up to term 3, index 3" in output
     assert "b was last known to hold index 7 in term 3: a lacks at least 4 entries of it" in output
     assert "c was last known to hold index 1 in term 4: a has not seen that term" in output
-    assert "repeat it with --yes" in output
+    assert "repeat the command with --yes" in output
     assert "epoch 1" in offline(survivor)["note"]
 
 

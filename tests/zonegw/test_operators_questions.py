@@ -93,7 +93,7 @@ async def test_the_list_of_zones_has_the_endpoints_of_gateways_and_marks_one_tha
 
         async def is_marked() -> bool:
             await client.heartbeat("ams", "ams-1", level=FEATURE_LEVEL)
-            return "ams-1, ams-2 (away)" in await raftreg(cluster, "zone", "list")
+            return "ams-1, ams-2 (unreachable)" in await raftreg(cluster, "zone", "list")
 
         await until(is_marked)
         assert "https://ams-1:9293 https://ams-2:9293" in await raftreg(cluster, "zone", "list")

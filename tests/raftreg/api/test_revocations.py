@@ -42,7 +42,7 @@ async def test_what_would_lock_out_the_wrong_certificates_is_refused(
         await operator.raise_level()
         other = Revocation.make(certificates.create_authority(cluster.cluster_id), "client", "app")
         for forged in (other, msgspec.structs.replace(revocation(cluster, "client", "other"), name="app")):
-            with pytest.raises(errors.BadRequest, match="has not signed"):
+            with pytest.raises(errors.BadRequest, match="is not signed by"):
                 await operator.revoke(forged)
         with pytest.raises(errors.Conflict, match="raftreg peer remove a"):
             await operator.revoke(revocation(cluster, "peer", "a"))
@@ -174,7 +174,7 @@ async def test_a_restored_registry_gets_later_revocations_back_and_fences_no_new
             assert (await http("GET", "images")).error["code"] == "certificate_revoked"
             assert [session["fenced"] for session in (await operator.sessions()).values()] == [None]
         async with cluster.client("fra-1") as gateway:
-            with pytest.raises(errors.BadRequest, match="has not signed"):
+            with pytest.raises(errors.BadRequest, match="is not signed by"):
                 await gateway.revoke(msgspec.structs.replace(revoked[1], name="ams-1"))
 
 

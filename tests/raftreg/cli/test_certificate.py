@@ -56,7 +56,7 @@ def test_nothing_is_made_if_one_certificate_can_not_be(directory: Path) -> None:
         made.write_bytes(other)
         assert "exists already" in raftreg(*add, "--gateway", "fra-1=fra", "--client", "backup", status=1)
     assert "is always created" in raftreg(*add, "--gateway", "fra-1=fra", "--client", "operator", status=1)
-    assert "for whom?" in raftreg(*add, status=2)
+    assert "name the certificate's holder" in raftreg(*add, status=2)
     (directory / "ca.key").unlink()
     assert "ca.key" in raftreg(*add, "--gateway", "fra-1=fra", status=1)
     assert not (directory / "gateways").exists()

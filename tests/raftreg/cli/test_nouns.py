@@ -195,7 +195,7 @@ def test_wrong_usage_exits_with_2_and_a_message(arguments: tuple[str, ...], sent
         (("session", "show", "x"), "is unknown"),
         (("session", "show", SESSION.replace("5", "6")), "is unknown"),
         (("block", "seal", "--gateway", "nobody"), "has no such session"),
-        (("change", "tail", "--after", "7"), "is no cursor"),
+        (("change", "tail", "--after", "7"), "is not a changefeed cursor"),
     ],
 )
 def test_a_refusal_of_the_registry_exits_with_1_and_its_message(arguments: tuple[str, ...], sentence: str) -> None:
@@ -308,7 +308,7 @@ def test_files_of_glance_are_loaded_once_and_changes_of_others_are_kept(tmp_path
     ("text", "reason"),
     [
         ("{", "b.json:1: this is not JSON: Expecting"),
-        ("[]", "it must be a JSON object"),
+        ("[]", "the file must contain a JSON object"),
         ("{}", "namespace must be a string"),
         ('{"namespace": "n", "tags": [{}]}', "an item of tags needs name"),
     ],

@@ -83,7 +83,7 @@ async def test_a_restore_warns_of_options_that_break_the_order_and_the_client_re
         next_id = opened.label.next_id
     await begin_epoch(cluster, file)
     printed = capsys.readouterr()
-    assert "they leave the 32-bit range" in printed.out
+    assert "IDs leave the 32-bit range" in printed.out
     assert "a later restore in new directories needs --epoch 5" in printed.out
     before = await client.allocate_ids()
 

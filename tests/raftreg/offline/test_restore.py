@@ -127,7 +127,7 @@ def test_the_loss_is_said_with_numbers_and_nothing_is_done_without_consent(
     assert "hours ago" in said
     assert "acknowledged after that time is lost" in said
     assert f"image numbers continue above {2 * EPOCH_IDS}" in said
-    assert "repeat it with --yes" in said
+    assert "repeat the command with --yes" in said
     assert not (directory / "a" / "store").exists()
     assert "above 899999999\n  the new" in restore(file, directory / "a", "--id-floor", 900_000_000, status=1)
 

@@ -315,7 +315,7 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
         return " ".join((await raftreg(site.cluster, *arguments, status=status)).split())
 
     await reported(site.client, 0)
-    assert "No such server has a backup" in await said("server", "list", status=5)
+    assert "No matching server has a backup" in await said("server", "list", status=5)
     await site.client.set_rule("backups", BACKUPS | {"from_zones": ["fra"]})
     await reported(site.client, 0)
     monday = await site.rotate(0, name="a\x1b[2J\n[bold]'")

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from rich.table import Table
 
-from raftreg import config
+from raftreg import config, errors
 from raftreg.client.client import Client
 from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.config import ConfigError
@@ -33,6 +33,10 @@ exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
 _TAIL_STATUS = ",\n4 the cursor of `change tail` is too old (read all images again)"
 _SERVERS_STATUS = ",\n5 a server is not safe"
 _DISTRIBUTION_STATUS = ",\n5 a base image has not reached every zone"
+UNREACHABLE_ADVICE = (
+    "if the registry is not running, start each peer with `raftreg serve DIR`, where DIR is the peer's directory; "
+    "if the peers have other addresses now, name one with --endpoint"
+)
 Commands = Any
 """The type of the object that argparse's `add_subparsers` returns. argparse has no public name for it."""
 
@@ -49,7 +53,20 @@ def explained(examples: str) -> dict[str, Any]:
     return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
 
 
-class _Verb(argparse.ArgumentParser):
+class CommandParser(argparse.ArgumentParser):
+    """The parser of a subcommand, which reports surplus arguments with its own usage.
+
+    By default, argparse passes them up to the top-level parser, whose usage lacks the subcommand's options.
+    """
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        arguments, surplus = super().parse_known_args(args, namespace)
+        if surplus:
+            self.error(f"unrecognized arguments: {' '.join(surplus)}")
+        return arguments, surplus
+
+
+class _Verb(CommandParser):
     """The parser of a subcommand such as `image list`. Its help shows the parent command's examples that use it."""
 
     def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
@@ -180,6 +197,12 @@ def ask(arguments: argparse.Namespace, question: Callable[[Client], Awaitable[An
             return await question(registry)
 
     return asyncio.run(asking())
+
+
+def advise_if_unreachable(arguments: argparse.Namespace, responses: Mapping[str, object]) -> None:
+    """Print how to start the registry if `responses` shows that no peer could be reached. Silent with --json."""
+    if not arguments.json and all(isinstance(response, errors.Unreachable) for response in responses.values()):
+        print(f"raftreg: no peer can be reached; {UNREACHABLE_ADVICE}", file=sys.stderr)
 
 
 def print_json(value: Any) -> None:

@@ -9,7 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, print_json
+from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, print_json
 from raftreg.service.printing import print_table
 
 _EXAMPLES = """\
@@ -40,6 +40,7 @@ def _digest(arguments: argparse.Namespace) -> int:
         _show(answers)
         for error in failures:
             print(error.message)
+    advise_if_unreachable(arguments, answers)
     return FAILED if failures else DONE
 
 

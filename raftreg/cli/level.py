@@ -6,7 +6,17 @@ import argparse
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli.connection import FAILED, Commands, add_command, add_noun, ask, count, print_result, rows_table
+from raftreg.cli.connection import (
+    FAILED,
+    Commands,
+    add_command,
+    add_noun,
+    advise_if_unreachable,
+    ask,
+    count,
+    print_result,
+    rows_table,
+)
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
@@ -42,9 +52,11 @@ def add(commands: Commands) -> None:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    levels = of_leader(ask(arguments, lambda client: client.peer_status()))
+    statuses = ask(arguments, lambda client: client.peer_status())
+    levels = of_leader(statuses)
     if levels is None:
         print("no leader responds")
+        advise_if_unreachable(arguments, statuses)
         return FAILED
     in_force = f"feature level {levels['in_force']} is in force"
     table = rows_table(_COLUMNS, ({**member, "supports": _supported(member)} for member in levels["members"]))

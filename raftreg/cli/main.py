@@ -18,7 +18,9 @@ from raftreg.cli.connection import (
     DONE,
     FAILED,
     OUTCOME_UNKNOWN,
+    UNREACHABLE_ADVICE,
     WRONG_USAGE,
+    CommandParser,
     WrongUsage,
     add_command,
     explained,
@@ -111,7 +113,7 @@ def _fail(message: str, status: int = FAILED) -> int:
 def _report_registry_error(error: errors.RegistryError, *, takes_key: bool) -> int:
     message = f"{error.message} [{error.code}]"
     if isinstance(error, errors.Unreachable):
-        message += "; if the registry's peers have other addresses now, name one with --endpoint"
+        message += f"; {UNREACHABLE_ADVICE}"
     if error.definite:
         return _fail(message, CURSOR_GONE if isinstance(error, errors.Gone) else FAILED)
     key = error.details.get("key") if takes_key else None
@@ -130,7 +132,7 @@ def parser(chosen: str | None = None) -> argparse.ArgumentParser:
         repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
         debugging=("digest", "session", "change", "version"),
     )
-    commands = top.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    commands = top.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=CommandParser)
     for name in (chosen,) if chosen in _COMMANDS else _COMMANDS:
         importlib.import_module(f"raftreg.cli.{name}").add(commands)
     add_command(commands, "version", "print the version", _version, examples="  raftreg version\n", connected=False)

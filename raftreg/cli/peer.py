@@ -19,6 +19,7 @@ from raftreg.cli.connection import (
     WrongUsage,
     add_command,
     add_noun,
+    advise_if_unreachable,
     ask,
     config_path,
     print_json,
@@ -137,6 +138,7 @@ def _running_rows(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     `connected` and `match` are as the leader reports them, or another peer if no leader responds.
     """
     voters, answers = ask(arguments, ask_members)
+    advise_if_unreachable(arguments, answers)
     statuses = {answer["name"]: answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)}
     api = {answer["name"]: url for url, answer in answers.items() if not isinstance(answer, errors.RegistryError)}
     silent = [url for url, answer in answers.items() if isinstance(answer, errors.RegistryError)]

@@ -13,7 +13,7 @@ from raftreg import config, errors
 from raftreg.backup import newest
 from raftreg.cli import level
 from raftreg.cli.away import Away, away_lines, away_of
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, moment, print_json
+from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, moment, print_json
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.printing import print_table
@@ -78,6 +78,7 @@ def _status(arguments: argparse.Namespace) -> int:
             print(_NO_BACKUP)
         for line in ["it is unknown which zones are unreachable"] if away is None else away_lines(away):
             print(line)
+    advise_if_unreachable(arguments, answers)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
 

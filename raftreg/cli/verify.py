@@ -16,7 +16,7 @@ from rich.progress import Progress, TextColumn
 from rich.table import Table
 
 from raftreg import config, errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, print_json
+from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, ask, print_json
 from raftreg.cli.progress import bar, bars
 from raftreg.client.client import Client
 from raftreg.service.printing import print_table
@@ -134,6 +134,7 @@ def _online(arguments: argparse.Namespace) -> int:
         print_json(_document(result))
     else:
         _show(result)
+    advise_if_unreachable(arguments, result.answers)
     return DONE if result.sound else FAILED
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from raftreg.service.settings import to_toml
 from tests.harness.first_cluster import small_cluster
-from tests.harness.guide import Guide, blocks_of
+from tests.harness.guide import Guide, blocks_of, commands_of
 
 pytestmark = [pytest.mark.needs("curl", "jq"), pytest.mark.timeout(900)]
 AMS, FRA = "10.0.1.1", "10.0.2.1"
@@ -32,6 +32,27 @@ def test_the_example_of_the_readme(tmp_path: Path) -> None:
         guide.carried["TOKEN"] = r"--join (\S+)"
         assert "| ID | Name |" in guide.run("../../README.md")
         assert "1" in guide.output.splitlines()
+
+
+def test_the_tutorial_on_ids_can_follow_the_example_of_the_readme(tmp_path: Path) -> None:
+    def first_commands(page: str) -> list[str]:
+        return list(commands_of(next(block.text for block in blocks_of(page) if block.language == "sh")))
+
+    with Guide(tmp_path) as guide:
+        guide.carried["TOKEN"] = r"--join (\S+)"
+        for command in first_commands("../../README.md"):
+            guide.sh(command)
+        # A reader who has skipped the pages' advice gets it from the errors.
+        init = first_commands("ids.md")[0]
+        assert "another directory" in guide.sh(init, status=1)
+        guide.sh("mkdir tutorial && cd tutorial")
+        assert "Stop it" in guide.sh(init, status=1)
+        while guide.processes:
+            _, process = guide.processes.popitem()
+            process.stop()
+        guide.run("ids.md", "Start a registry")
+        assert guide.run("ids.md", "Allocate by command") == "1\n2 101\n"
+        guide.run("ids.md", "Give a zone a block")
 
 
 def test_the_tutorial_on_ids(tmp_path: Path) -> None:

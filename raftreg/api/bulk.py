@@ -49,7 +49,7 @@ class SelectionBody(Body):
 
 
 class Bulk(Handlers):
-    """Handlers of /registry/v1/copy and selection."""
+    """Handlers that return images in bulk to gateways: /registry/v1/copy and selection."""
 
     def routes(self) -> list[web.RouteDef]:
         return [

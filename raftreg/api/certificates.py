@@ -27,7 +27,7 @@ class RevocationBody(Body):
 
 
 class Certificates(Handlers):
-    """Handlers of /registry/v1/renewal and revocations."""
+    """Handlers that renew and revoke certificates: /registry/v1/renewal and revocations."""
 
     def routes(self) -> list[web.RouteDef]:
         return [

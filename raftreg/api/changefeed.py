@@ -212,7 +212,7 @@ class Feed:
 
         When an image leaves the filter, the message is {"type": "gone", "cursor", "number", "uuid", "version"}. When
         changes are compacted before the consumer has read them, the last message is {"type": "error", "error"}.
-        Raises TooManyRequests, and what `write` raises.
+        Raises TooManyRequests, and the errors of `write`.
         """
         self.admit(caller)
         self._slots.take(caller)

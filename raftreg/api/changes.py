@@ -68,7 +68,7 @@ class CompactBody(Body):
 
 
 class Changes(Handlers):
-    """Handlers of /registry/v1/changes, bootstrap and compact."""
+    """Handlers that serve and compact the changefeed: /registry/v1/changes, bootstrap and compact."""
 
     def routes(self) -> list[web.RouteDef]:
         return [

@@ -61,7 +61,7 @@ def _is_own_host(header: str, config: PeerConfig) -> bool:
 
 
 class Console:
-    """Handlers of /console/, /registry/v1/overview and activity.
+    """Handlers that serve the web console and its data: /console/, /registry/v1/overview and activity.
 
     This peer queries the other peers with its own certificate `tls`, but only for data that every caller may read.
     """

@@ -32,7 +32,7 @@ class HoldingsBody(Body):
 
 
 class Distribution(Handlers):
-    """Handlers of /registry/v1/distribution, zones/{zone}/prefetched and zones/{zone}/holdings.
+    """Handlers that report which zones hold the base images, and record each zone's holdings and prefetched copies.
 
     `census` computes the distribution report in the background for metrics and the console, which must not wait.
     """

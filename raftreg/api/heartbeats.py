@@ -46,7 +46,7 @@ _decode = msgspec.msgpack.Decoder(_Message).decode
 
 
 class Heartbeats:
-    """Handlers of /registry/v1/zones/{zone}/heartbeat and heartbeats."""
+    """Handlers that renew the zones' leases: /registry/v1/zones/{zone}/heartbeat and heartbeats."""
 
     def __init__(self, context: Context, own: relay.Relay) -> None:
         self._context = context

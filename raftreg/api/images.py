@@ -85,7 +85,7 @@ class BatchBody(Body):
 
 
 class Images:
-    """Handlers of /registry/v1/images and /registry/v1/batch."""
+    """Handlers that read and write image metadata: /registry/v1/images and /registry/v1/batch."""
 
     def __init__(self, context: Context, archive: Archive) -> None:
         self._context = context

@@ -26,7 +26,7 @@ class ImportsBody(Body):
 
 
 class Imports(Handlers):
-    """Handlers of /registry/v1/zones/{zone}/imports."""
+    """Handlers that import a Glance's images into a zone: /registry/v1/zones/{zone}/imports."""
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/imports"

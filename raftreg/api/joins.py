@@ -21,7 +21,7 @@ class JoinBody(Body):
 
 
 class Joins:
-    """Handlers of /registry/v1/joins."""
+    """Handlers that store and hand out the invitations of new peers and gateways: /registry/v1/joins."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

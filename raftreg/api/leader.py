@@ -16,7 +16,7 @@ class TransferBody(Body):
 
 
 class Leader(Handlers):
-    """Handlers of /registry/v1/leader."""
+    """Handlers that transfer leadership: /registry/v1/leader."""
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post(f"{wire.PREFIX}/leader/transfer", self.transfer)]

@@ -27,7 +27,7 @@ class Raising(Protocol):
 
 
 class Level:
-    """Handlers of /registry/v1/level."""
+    """Handlers that raise the feature level: /registry/v1/level."""
 
     def __init__(self, context: Context, levels: Raising) -> None:
         self._context = context

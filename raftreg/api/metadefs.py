@@ -28,7 +28,7 @@ class MetadefBody(Body):
 
 
 class Metadefs(Handlers):
-    """Handlers of /registry/v1/metadefs."""
+    """Handlers that read and write metadata definitions: /registry/v1/metadefs."""
 
     def routes(self) -> list[web.RouteDef]:
         metadefs = f"{wire.PREFIX}/metadefs"

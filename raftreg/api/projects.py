@@ -19,7 +19,7 @@ class QuotaBody(Body):
 
 
 class Projects(Handlers):
-    """Handlers of /registry/v1/projects."""
+    """Handlers that show projects' usage and set their quotas: /registry/v1/projects."""
 
     def routes(self) -> list[web.RouteDef]:
         projects = f"{wire.PREFIX}/projects"

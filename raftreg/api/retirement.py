@@ -21,7 +21,7 @@ class RetirementBody(Body):
 
 
 class Retirement(Handlers):
-    """Handlers of /registry/v1/zones/{zone}/retirement."""
+    """Handlers that preview and carry out a zone's retirement: /registry/v1/zones/{zone}/retirement."""
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/retirement"

@@ -24,7 +24,7 @@ class RuleBody(Body):
 
 
 class Rules(Handlers):
-    """Handlers of /registry/v1/rules."""
+    """Handlers that manage replication rules: /registry/v1/rules."""
 
     def routes(self) -> list[web.RouteDef]:
         rule = f"{wire.PREFIX}/rules/{{rule}}"

@@ -52,7 +52,7 @@ class PlacesBody(Body):
 
 
 class Servers(Handlers):
-    """Handlers of /registry/v1/servers and forgotten-servers, and of a zone's routes for backups and their copies."""
+    """Handlers that report on the backups of Nova servers, and record the zones' backup results and copy health."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)

@@ -52,7 +52,7 @@ class Changes(Protocol):
 
 
 class Voters:
-    """Handlers of /registry/v1/voters."""
+    """Handlers that list and change the cluster's membership: /registry/v1/voters."""
 
     def __init__(self, context: Context, changes: Changes) -> None:
         self._context = context

@@ -78,7 +78,7 @@ class OperationsBody(Body):
 
 
 class Zones:
-    """Handlers of /registry/v1/zones, directory, sessions, ids and blocks."""
+    """Handlers that manage zones and allocate IDs: /registry/v1/zones, directory, sessions, ids and blocks."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

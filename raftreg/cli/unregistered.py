@@ -24,7 +24,7 @@ None means that the zone has not compared its copies with the registry since the
 
 
 async def counts(client: Client, without: str | None = None) -> Counts | None:
-    """Return by zone how many images it holds that the restored registry lacks, except for the zone `without`.
+    """Count, by zone, the images that zones hold and the restored registry lacks. The zone `without` is skipped.
 
     Returns None if the registry was never restored, or the counts are unavailable.
     """

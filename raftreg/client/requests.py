@@ -1,4 +1,4 @@
-"""Requests of the client: the choice of an endpoint, retries and deadlines.
+"""Sends the client's HTTP requests, with the choice of an endpoint, retries and deadlines.
 
 Reads, requests with an idempotency key and operations of a session are safe to repeat, and so is a request that was
 surely not applied. A PUT needs a key too: its repetition could undo what another client wrote in between. Other

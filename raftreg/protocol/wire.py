@@ -71,7 +71,7 @@ class Cursor(NamedTuple):
 
 
 def parse_cursor(text: str) -> Cursor:
-    """Parse EPOCH.REVISION. Raises BadRequest."""
+    """Parse a changefeed cursor of the form EPOCH.REVISION. Raises BadRequest."""
     epoch, dot, revision = text.partition(".")
     # isdecimal alone accepts digits of other scripts.
     if dot and text.isascii() and epoch.isdecimal() and revision.isdecimal() and len(text) <= 40:

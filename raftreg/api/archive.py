@@ -7,7 +7,8 @@ from contextlib import suppress
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api.context import Context, Document, number_parameter
+from raftreg.api.context import Context, Document
+from raftreg.api.parameters import number_parameter
 from raftreg.listeners.request_log import note
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire

@@ -13,7 +13,8 @@ from msgspec import Meta
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers, number_parameter, refuse_unknown, wants_msgpack
+from raftreg.api.context import Handlers, wants_msgpack
+from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries

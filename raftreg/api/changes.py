@@ -15,14 +15,8 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
 from raftreg.api.compressed import wants_compression
-from raftreg.api.context import (
-    Handlers,
-    fill_page,
-    flag_parameter,
-    number_parameter,
-    refuse_unknown,
-    wants_msgpack,
-)
+from raftreg.api.context import Handlers, fill_page, wants_msgpack
+from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.config import Limits
 from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing

@@ -12,7 +12,8 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, Handlers, number_parameter, refuse_unknown
+from raftreg.api.context import Context, Handlers
+from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.peer.census import Census, count_base_images
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s

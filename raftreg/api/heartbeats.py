@@ -15,7 +15,8 @@ from aiohttp import WSMsgType, web
 from raftreg import errors
 from raftreg.api import relay, rights
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, flag_parameter
+from raftreg.api.context import Context
+from raftreg.api.parameters import flag_parameter
 from raftreg.listeners.request_log import note
 from raftreg.protocol import wire, zone_report
 from raftreg.protocol.zone_report import ZoneReport

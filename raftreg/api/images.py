@@ -14,16 +14,8 @@ from multidict import MultiMapping
 from raftreg import errors
 from raftreg.api.archive import Archive
 from raftreg.api.bodies import Body
-from raftreg.api.context import (
-    Caller,
-    Context,
-    Document,
-    fill_page,
-    flag_parameter,
-    number_parameter,
-    refuse_unknown,
-    wants_msgpack,
-)
+from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgpack
+from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import archived, history, listing, queries
 from raftreg.state.commands import PROPERTY_PREFIX

@@ -8,7 +8,8 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers, refuse_unknown
+from raftreg.api.context import Handlers
+from raftreg.api.parameters import refuse_unknown
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import imports

@@ -7,7 +7,8 @@ from typing import Protocol
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api.context import Context, Document, number_parameter
+from raftreg.api.context import Context, Document
+from raftreg.api.parameters import number_parameter
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire
 

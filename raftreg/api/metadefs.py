@@ -8,7 +8,8 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers, number_parameter
+from raftreg.api.context import Handlers
+from raftreg.api.parameters import number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.definitions import NAME_CHARS_MAX

@@ -6,7 +6,8 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers, number_parameter, refuse_unknown
+from raftreg.api.context import Handlers
+from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import retirement
 from raftreg.state.context import Refused

@@ -12,7 +12,8 @@ from msgspec import Meta
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, Document, Handlers, number_parameter, refuse_unknown
+from raftreg.api.context import Context, Document, Handlers
+from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import places, queries
 from raftreg.state.commands import STORES_MAX

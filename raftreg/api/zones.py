@@ -11,7 +11,8 @@ from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
-from raftreg.api.context import Caller, Context, Unchecked, number_parameter
+from raftreg.api.context import Caller, Context, Unchecked
+from raftreg.api.parameters import number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.commands import IDENTIFIER_CHARS_MAX

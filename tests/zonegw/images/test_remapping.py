@@ -98,7 +98,7 @@ async def test_a_line_the_wrong_way_round_takes_nothing_from_another_zone(
 ) -> None:
     theirs, shared = await of_ams(registry, "theirs", "D"), await of_ams(registry, "shared", "x", D={})
     async with running(tmp_path / "fra", registry=cluster, more='[auth.projects]\nD = "demo"') as zone:
-        assert "local ID on the left" in await problem(zone, f"(2): {theirs['id']} has D")
+        assert "local ID on the left" in await problem(zone, f"(2): image {theirs['id']} keeps the project ID D")
         await zone.drained()
     assert (await registry.get_image(theirs["id"]))["owner"] == "D"
     assert list((await registry.get_image(shared["id"]))["members"]) == ["D"]

@@ -84,8 +84,7 @@ def kind_of(image: Image) -> tuple[str | None, ...]:
 
 
 def ranked(builds: Iterable[Build]) -> list[Build]:
-    """Sort builds into fetch order: the newest of each operating system, then the second newest, and superseded ones
-    last.
+    """Sort builds into fetch order: each operating system's newest, then its next, and superseded builds last.
 
     A new zone has not seen any name move from one build to the next. So a build is also marked as superseded if a newer
     build of the same owner and architecture has its name without the date suffix.

@@ -356,8 +356,7 @@ class Copier:
         await journal.discard()
 
     async def _chunk_listing(self, copy: _Copy, image: Image, remote_sources: list[Copy], pull: Pull) -> Listed | None:
-        """Return the image's chunk listing if the copy can be assembled from chunks without hashing all data, else
-        None.
+        """Return the image's chunk listing if the copy can be built from it without hashing all data, else None.
 
         That requires a server's backup that goes into a deduplicating store and replaces no lost copy. The listing must
         come from the image's home zone, which computed its SHA-512 hash.

@@ -98,8 +98,9 @@ class Findings:
         return rows, servers[-1].decode() if len(servers) == FINDINGS_MAX else None
 
     async def record(self, rows: list[Row], run: RunEvent | None) -> None:
-        """Store the findings durably in one transaction, and note that a backup run began or ended. Raises
-        StorageFull.
+        """Store the findings durably in one transaction, and note that a backup run began or ended.
+
+        Raises StorageFull.
         """
         with self._store.transaction(grows=True) as txn:
             count = txn.row("meta", _COUNT) or 0

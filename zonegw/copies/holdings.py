@@ -64,9 +64,7 @@ class HeldImages:
         }
 
     def document(self) -> dict[str, int]:
-        """Return the counts of held and missing public images for the status, which needs no token and so names no
-        image.
-        """
+        """Return the counts of held and missing public images. The status is public, so it names no image."""
         return {
             "public_images_held": sum(build.lack is None for build in self._base_images()),
             "public_images_lacking": sum(why != "superseded" for _, why, _ in self._lacking()),
@@ -112,9 +110,7 @@ class HeldImages:
         return list(map(_describe_rollout, by_uuid.values()))
 
     def _withdrawn(self) -> list[dict[str, Any]]:
-        """Return UUID and name of the images that an operator has withdrawn here, and that clients could otherwise
-        get.
-        """
+        """Return UUID and name of the available images that an operator has deactivated for this zone only."""
         read = self._db.store.committed()
         images = (
             self._db.catalogue.get(read, uuid) or former_names.retained(read, uuid) for uuid in withdrawals.uuids(read)

@@ -92,9 +92,7 @@ class DataLifecycle:
         txn.after_commit(self.prefetch.scan)
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:
-        """Record that a queued write refers to the data with these keys, so the registry may know of them from now
-        on.
-        """
+        """Record that a queued write refers to these data keys, so the registry may know of them from now on."""
         txn.after_commit(partial(self._garbage.note_named, keys))
         self.reclaim.note_named(txn, keys)
 
@@ -108,9 +106,7 @@ class DataLifecycle:
         self.own_delete_done(txn, image)
 
     def write_refused(self, txn: Txn, locations: list[Location]) -> None:
-        """Discard the data at new `locations`, after the registry refused the write that adds them and it was
-        dropped.
-        """
+        """Discard the data at new `locations`, because the write that adds them was refused and dropped."""
         for location in locations:
             own = (
                 prefetched.location(txn, owners.owner(txn, location["key"]) or "")
@@ -144,9 +140,7 @@ class DataLifecycle:
     # Changes from the registry.
 
     def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
-        """Prepare an image from the registry for the catalogue: return it with this zone's unregistered copies
-        added.
-        """
+        """Prepare an image from the registry for the catalogue, by adding this zone's unregistered copies."""
         self._recheck_if_unseen(txn, image)
         if self._deletes_keys:
             key_users.record(txn, image)
@@ -219,16 +213,12 @@ class DataLifecycle:
                 txn.after_commit(partial(listener, image))
 
     def image_changed(self, txn: Txn, image: Image) -> None:
-        """Notify prefetch and the tracking of last copies that the changefeed has delivered a new version of the
-        image.
-        """
+        """Notify prefetch and the tracker of last copies of a new version of the image from the changefeed."""
         txn.after_commit(partial(self.prefetch.image_changed, image))
         self._last_copies.backup_changed(txn, image)
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
-        """Release this zone's stored and cached data of `locations`, which were removed from an image that still
-        exists.
-        """
+        """Release this zone's stored and cached data of `locations`, which were removed from an existing image."""
         here = [
             location for location in locations if location["zone"] == self._zone and owners.owns(txn, image, location)
         ]

@@ -88,9 +88,7 @@ class LostData:
 
     @property
     def problem(self) -> str | None:
-        """A status message about a data store that hangs, is unmounted, is no longer configured or seems empty, if
-        any.
-        """
+        """A status message if a data store hangs, is unmounted, is no longer configured or seems empty."""
         hangs = (store.disk.problem for store in self._own.files())
         removed = (
             f"data store {name} has data of images, but is not in zonegw.toml: configure it again"
@@ -121,8 +119,7 @@ class LostData:
             await self._pause(FILES, limits.lost_data_check_s if is_healthy else backoff.next_s(), has_news)
 
     def _needs_early_check(self, rechecks: int, unmounted: str | None) -> bool:
-        """Return whether the files must be checked early: on request, after a change of mounts, or once the feed is
-        current.
+        """Return whether to check the files early: on request, after a mount change, or once the feed is current.
 
         The last case applies once after the start. The registry may list data as missing that are here, because another
         process used this gateway's name or a wrong directory.
@@ -160,8 +157,9 @@ class LostData:
             await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _pause(self, kind: str, seconds: float, has_news: Callable[[], bool]) -> None:
-        """Wait up to `seconds` for the next check. Return early if `has_news()`, or when a suspect store's grace period
-        ends.
+        """Wait up to `seconds` for the next check.
+
+        Return early if `has_news()`, or when a suspect store's grace period ends.
         """
         clock = asyncio.get_running_loop().time
         ends = (since + self._grace_s for since in self._in_doubt[kind].values())
@@ -240,9 +238,7 @@ class LostData:
         ]
 
     def _is_replicated(self, uuid: str) -> bool:
-        """Return whether this zone's data of the image are a replica, or a replicated original with a copy in another
-        zone.
-        """
+        """Return whether this zone holds a replica of the image, or a replicated original with a copy elsewhere."""
         image = self._images.catalogue.registered(self._images.store.read(), uuid)
         zone = self._own.zone
         if image is None or not (zones := replicas.of(image)):
@@ -252,9 +248,7 @@ class LostData:
         )
 
     async def _oldest_first(self, lost: list[Copy]) -> AsyncIterator[Copy]:
-        """Yield the lost copies, oldest image first, so that each restored backup reuses the chunks of the previous
-        one.
-        """
+        """Yield the lost copies, oldest first, so that each restored backup reuses the previous one's chunks."""
         created: dict[str, int] = {}
         for uuid, _ in lost:
             with skipped(f"image {uuid}"):
@@ -357,8 +351,7 @@ class LostData:
         return found is not None and location["size"] in (None, found.size)
 
     def _copies(self, after: bytes | None, chosen: Callable[[str], bool]) -> list[tuple[bytes, str, list[Location]]]:
-        """Read the next batch of images, and return (row key, UUID, locations in `chosen` stores) for those with data
-        here.
+        """Return (row key, UUID, locations in `chosen` stores) for the next batch of images with data here.
 
         The batch's last image is always included, so that the caller can continue after it. In a large cloud most
         images are elsewhere, so rows are read in key order and filtered before they are decoded.

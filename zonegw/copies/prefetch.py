@@ -42,9 +42,7 @@ _PAUSE_MIN_S = 0.05
 
 
 class Seeded(Step[None]):
-    """The step that notifies the leader that an operator has loaded an image's data from a file into a gateway's
-    cache.
-    """
+    """The step that notifies the leader that an operator has loaded an image's data into a gateway's cache."""
 
     uuid: str
 
@@ -105,9 +103,7 @@ class Prefetch:
         return uuid in self._running
 
     def lack(self, build: Build) -> tuple[Why, str] | None:
-        """Return the reason why this zone lacks the build's data and the last error message, or None if it has the
-        data.
-        """
+        """Return why this zone lacks the build's data, with the last error message; None if it has the data."""
         if build.lack is None:
             return None
         if build.is_superseded:
@@ -121,8 +117,9 @@ class Prefetch:
     # What to fetch.
 
     def want(self, uuid: str, size: int) -> None:
-        """Queue a fetch of the image for an operator. It survives a restart. Raises Unavailable if the queue is
-        full.
+        """Queue a fetch of the image for an operator.
+
+        It survives a restart. Raises Unavailable if the queue is full.
         """
         if len(self._cached.asked()) >= self._limits.prefetch_queue_max:
             raise Unavailable("too many images wait to be fetched (limits.prefetch_queue_max)")
@@ -140,9 +137,7 @@ class Prefetch:
             self.scan()
 
     def follow(self, uuid: str) -> None:
-        """Request a new scan if an image that another gateway of the group has changed may matter to this gateway's
-        cache.
-        """
+        """Request a new scan if another gateway's change of this image may affect this gateway's cache."""
         if self._cached.get(uuid) is not None:
             self.scan()
         elif self._fills_caches() and (image := self._catalogue.get(self._store.read(), uuid)) is not None:
@@ -196,9 +191,7 @@ class Prefetch:
         return target if self._zone not in zones and (known is None or not known.prefetched or is_again) else None
 
     def _wants_copy(self, image: Image) -> bool:
-        """Return whether the settings still want the image's prefetched copy, and no permanent copy is in the same
-        store.
-        """
+        """Return whether the settings want the image's prefetched copy, and its store has no permanent copy."""
         target = self.target(image)
         own = prefetched.in_zone(image, self._zone)
         here = (

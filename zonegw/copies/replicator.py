@@ -55,9 +55,7 @@ class _Source:
     is_down: bool = False
 
     def next_series(self, read: Txn) -> bytes | None:
-        """Return the backlog prefix of the next series (one server's backups) to copy, or None if none can start
-        now.
-        """
+        """Return the backlog prefix of the next server's backups to copy, or None if no copy can start now."""
         is_due = self.round_at <= time.monotonic()
         is_paused = self.is_down and (self.running or not (is_due or self.round_at == inf))
         if is_paused or len(self.running) >= _PER_SOURCE_MAX:
@@ -103,9 +101,7 @@ class Replicator:
         return self._failure[1]
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        """Add an image that has just entered the catalogue to the backlog, if a rule requires a copy that this zone
-        lacks.
-        """
+        """Add a newly received image to the backlog if a replication rule requires a copy that this zone lacks."""
         if not replicas.may_have_any(txn.get("catalogue", key_of(uuid))):
             return
         if key := replicas.owed(self._catalogue.registered(txn, uuid), self._zone):

@@ -38,8 +38,7 @@ _FREEING_S = 2.0
 
 
 class GiveWay(Step[bool]):
-    """The step that requests the eviction of prefetched copies, because the write of `key` lacks `size` bytes in
-    `stores`.
+    """The step that requests evicting prefetched copies, because writing `key` lacks `size` bytes in `stores`.
 
     Its result is whether space is being freed.
     """
@@ -92,9 +91,7 @@ class SpareCopies:
         self._wake.set()
 
     def _copies(self, uuids: Iterable[str] | None = None, stores: Collection[str] | None = None) -> list[_Copy]:
-        """Return the prefetched copies, including those of images in the trash, optionally filtered by image and
-        store.
-        """
+        """Return the prefetched copies, including those in the trash, optionally filtered by image and store."""
         read = self._store.read()
         found = []
         for uuid in prefetched.uuids(read) if uuids is None else uuids:
@@ -140,9 +137,7 @@ class SpareCopies:
             del self._coming[uuid]
 
     def _excess(self, name: str, replaced: int = 0) -> int:
-        """Return by how many bytes the prefetched copies, including running ones, exceed their limit in store
-        `name`.
-        """
+        """Return by how many bytes the finished and running prefetched copies exceed their limit in a store."""
         coming = sum(size for store, size, _ in self._coming.values() if store == name)
         held = coming + sum(copy.stored_bytes for copy in self._copies(stores=[name]))
         store = self._own.get(name)
@@ -157,8 +152,7 @@ class SpareCopies:
     # Giving up space.
 
     async def _request_space(self, stores: list[str], size: int, key: str) -> bool:
-        """Request that the leader evict prefetched copies for the write of `key`, and return whether it is freeing
-        space.
+        """Request that the leader evict prefetched copies for the write of `key`. Return whether it does so.
 
         This works at any gateway of a group.
         """
@@ -237,8 +231,7 @@ class SpareCopies:
     # Background.
 
     async def run(self, is_wanted: Callable[[Image], bool]) -> None:
-        """Register prefetched copies and evict surplus ones, after each scan or change of the link. Runs until
-        cancelled.
+        """Register prefetched copies and evict surplus ones after each scan or link change, until cancelled.
 
         `is_wanted(image)` returns whether the settings still want a prefetched copy of the image.
         """

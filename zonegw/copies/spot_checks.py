@@ -118,8 +118,9 @@ class SpotChecks:
             await asyncio.sleep(_PAUSE_S)
 
     def _collect(self) -> bool:
-        """Take sample copies from the next batch of ledger rows, whose order is random. Return whether more rows may
-        follow.
+        """Take sample copies from the next batch of ledger rows, whose order is random.
+
+        Return whether more rows may follow.
         """
         read = self._store.committed()
         rows = list(islice(read.scan(owners.TABLE, self._after), _ROWS_AT_ONCE))
@@ -161,9 +162,7 @@ class SpotChecks:
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
     def _choose_sample(self, group: _Group) -> tuple[_Sample, Location] | None:
-        """Return the group's sample to probe, with its location: the sample that failed last time, or else the next
-        one.
-        """
+        """Return the sample to probe and its location: the group's last failed sample, or else its next one."""
         samples = (*self._failed.get(group, ())[:1], *self._samples[group])
         return next(((sample, location) for sample in samples if (location := self._location(sample))), None)
 

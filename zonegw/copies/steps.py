@@ -71,8 +71,9 @@ class FinishCopy(Step[None]):
 
 
 class MakePermanent(Step[None]):
-    """The step that turns a prefetched copy into a permanent one at a client's request. It then counts towards the
-    quota.
+    """The step that turns a prefetched copy into a permanent one at a client's request.
+
+    It then counts towards the quota.
     """
 
     changes_image: ClassVar[bool] = True

@@ -32,10 +32,10 @@ class Adopt(Step[Signature | None]):
 
 
 async def take(images: Images, step: Adopt) -> Signature | None:
-    """Activate the image with the existing object, at the leader. Return a signature that must be verified first, if
-    any.
+    """Activate the image with the existing object, at the leader.
 
-    Repeating the step or the client's request succeeds, because Nova destroys its snapshot after any error.
+    Return a signature that must be verified first, if any. Repeating the step or the client's request succeeds, because
+    Nova destroys its snapshot after any error.
     """
     request = step.request
     placed = step.placed

@@ -289,8 +289,9 @@ class ImageData:
         )
 
     def _intact_locations(self, image: Image) -> list[Location]:
-        """Return the image's locations in this zone that aren't marked corrupt. Nova and Cinder clone without a hash
-        check.
+        """Return the image's locations in this zone that aren't marked corrupt.
+
+        Nova and Cinder clone without a hash check.
         """
         read = self._images.store.committed()
         return [

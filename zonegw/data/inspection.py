@@ -130,9 +130,7 @@ class FixedVhd(FileInspector):
 
 
 class Inspection:
-    """Checks the format and safety of one image's data, and finds their virtual size, while they stream through
-    `of`.
-    """
+    """Checks the format and safety of one image's data, and finds their virtual size, while they stream by."""
 
     def __init__(self, rules: InspectionRules, image: Mapping[str, Any], *, is_volume: bool = False) -> None:
         self.formats = image["disk_format"], image["container_format"]
@@ -163,9 +161,7 @@ class Inspection:
             raise Conflict("the image's formats were changed during the upload; nothing was kept of the data")
 
     def virtual_size(self, size: int) -> int | None:
-        """Return the size of the virtual disk in the inspected data, which have `size` bytes, or None if it is
-        unknown.
-        """
+        """Return the virtual disk's size for the inspected data of `size` bytes, or None if it is unknown."""
         return size if self._bare and self._format in PLAIN else self._virtual_size
 
     async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -264,8 +260,9 @@ class Inspection:
         self._release()
 
     def _release(self) -> None:
-        """Free the inspectors' buffers now. Their reference cycles would otherwise keep them until Python collects
-        garbage.
+        """Free the inspectors' buffers now.
+
+        Their reference cycles would otherwise keep them until Python collects garbage.
         """
         while self._inspectors:
             vars(self._inspectors.pop()).clear()

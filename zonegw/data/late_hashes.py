@@ -107,8 +107,9 @@ class LateHashes:
                 failed.clear()
 
     async def _attempt(self, key: str, *, is_backlog: bool) -> bool:
-        """Hash the data with this key if needed, or move them to the slower backlog. Return False if a retry is
-        needed.
+        """Hash the data with this key if needed, or move them to the slower backlog.
+
+        Return False if a retry is needed.
         """
         try:
             with skipped(f"the hashes of data {key}"):

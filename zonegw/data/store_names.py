@@ -36,8 +36,7 @@ class StoreNames:
         self.staging: Target = own.zone, own.local.name
 
     def names(self) -> list[str]:
-        """Return the API names of all stores: this zone's, starting with the default store, and then those of other
-        zones.
+        """Return the API names of all stores: the default store, this zone's other stores, then other zones'.
 
         Each other zone is always listed under its own name, even if its stores are not known.
         """
@@ -61,8 +60,9 @@ class StoreNames:
         return [zone, *(name for name in names if name != zone)]
 
     def choose(self, name: str | None) -> str:
-        """Return the API name of the store that a client chose, or of the default store. Raises BadRequest if it is
-        unknown.
+        """Return the API name of the store that a client chose, or of the default store.
+
+        Raises BadRequest if it is unknown.
         """
         if name:
             name = self.without_alias(name)
@@ -75,8 +75,9 @@ class StoreNames:
         return name
 
     def without_alias(self, name: str) -> str:
-        """Translate a store's alias, such as its former name in Glance, to its API name. Other names are returned
-        unchanged.
+        """Translate a store's alias, such as its former name in Glance, to its API name.
+
+        Other names are returned unchanged.
         """
         store = None if name in self._own_names else self._own.aliases.get(name)
         return name if store is None else named(self._own.zone, store)
@@ -95,8 +96,9 @@ class StoreNames:
         return names
 
     def target(self, name: str) -> Target:
-        """Resolve an API store name that `choose` returned to (zone, store). Raises DataUnavailable if it no longer
-        exists.
+        """Resolve an API store name that `choose` returned to (zone, store).
+
+        Raises DataUnavailable if it no longer exists.
         """
         if name in self._own_names:
             return self._own.zone, self._own_names[name]
@@ -131,8 +133,9 @@ class StoreNames:
         return "zone" if store is None else store.kind
 
     async def properties(self, name: str) -> dict[str, Any]:
-        """Return a store's details for administrators. They are empty if it is unreachable or belongs to another
-        zone.
+        """Return a store's details for administrators.
+
+        They are empty if it is unreachable or belongs to another zone.
         """
         store = self._store(name)
         if store is None or not await self._reaches(name):

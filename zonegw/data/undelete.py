@@ -84,9 +84,7 @@ class Undelete:
         return image
 
     async def purge(self, uuid: str) -> TrashRow:
-        """Remove a deleted image's data before their retention period ends, and return its former entry in the
-        trash.
-        """
+        """Remove a deleted image's data before their retention period ends, and return its former trash entry."""
         with self._images.store.transaction() as txn:
             trashed = self._trashed(txn, uuid)
             self._deletions.purge(txn, trashed, PURGED)
@@ -128,8 +126,6 @@ class Undelete:
 
 
 def _own(location: Location) -> Location:
-    """Return the location as an active, permanent copy of this zone, even if another zone or prefetch stored the
-    data.
-    """
+    """Return the location as this zone's own active copy, even if another zone or prefetch stored the data."""
     fields = {name: value for name, value in location.items() if name not in ("placed_by", "prefetched")}
     return cast("Location", fields | {"status": "active"})

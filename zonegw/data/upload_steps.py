@@ -60,9 +60,7 @@ class Upload(msgspec.Struct):
 
     @property
     def may_be_a_rest(self) -> bool:
-        """Whether this upload could be a truncated retry that neither a checksum nor a stated file size would
-        expose.
-        """
+        """Whether this upload could be a truncated retry that no checksum or stated file size would expose."""
         return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
     @property
@@ -230,8 +228,7 @@ class UploadSteps:
         return dict(images.show_written(upload.request.who, image))
 
     def _attach_or_discard(self, step: FinishUpload) -> tuple[Image, int]:
-        """Attach the uploaded data to the image, and return the image and the write's queue position (0 for staged
-        data).
+        """Attach the uploaded data to the image. Return the image and the write's queue position (0 if staged).
 
         After a refusal the data are discarded, so that a delayed duplicate of the step can't succeed.
         """

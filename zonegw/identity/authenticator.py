@@ -150,9 +150,7 @@ class KeystoneTokens:
         self.challenge = f'Keystone uri="{config.url}"'
 
     def known(self, encoded_token: str) -> Client | None:
-        """Return the client if its token was validated recently, is project-scoped and has no access rules; else
-        None.
-        """
+        """Return the client for a recently validated, project-scoped token without access rules, or else None."""
         known = self._fresh(unquote(encoded_token), by_service=False)
         if known is None or known.seen["project"] is None or known.seen["access_rules"] is not None:
             return None
@@ -201,8 +199,9 @@ class KeystoneTokens:
         return replace(known.client, identity=replace(known.client.identity, service_roles=service_roles))
 
     async def _validate(self, encoded_token: str, sender: str, *, by_service: bool) -> _CachedToken:
-        """Validate a token from the cache or with Keystone. With `by_service`, a recently expired token is accepted
-        too.
+        """Validate a token from the cache or with Keystone.
+
+        With `by_service`, a recently expired token is accepted too.
         """
         token = unquote(encoded_token)
         if (known := self._fresh(token, by_service=by_service)) is not None:

@@ -63,9 +63,7 @@ class CopyOwners:
         self.doubted: set[str] | None = None if self.is_on else set()
 
     def note(self, image: Image) -> None:
-        """Note the projects of an image from the registry that has or will get a copy here. New ones are checked at
-        once.
-        """
+        """Schedule a Keystone check of the image's projects, if the image has or will get a copy in this zone."""
         is_here = self._zone in replicas.of(image) or any(
             location["zone"] == self._zone for location in image["locations"]
         )

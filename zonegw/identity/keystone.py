@@ -151,8 +151,9 @@ class Keystone:
             await asyncio.sleep(backoff.next_s())
 
     async def _track_outcome(self, request: Awaitable[T]) -> T:
-        """Await a request to Keystone with a timeout, and record its failure or success in `problem`. Raises
-        KeystoneAway.
+        """Await a request to Keystone with a timeout, and record its failure or success in `problem`.
+
+        Raises KeystoneAway.
         """
         try:
             async with asyncio.timeout(self._config.wait_max_s):
@@ -193,8 +194,9 @@ class Keystone:
         raise AssertionError("the second attempt returns or raises")
 
     async def _request_validation(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
-        """Send one validation request, authorized by the gateway's token `own`. Return the details, or the error
-        status.
+        """Send one validation request, authorized by the gateway's token `own`.
+
+        Return the details, or the error status.
         """
         headers = {"X-Auth-Token": own, "X-Subject-Token": token, "OpenStack-Identity-Access-Rules": "1.0"}
         url = f"{self._config.url}/auth/tokens"
@@ -305,8 +307,9 @@ class Keystone:
         }
 
     def _for_this_service(self, rules: list[AccessRule]) -> list[AccessRule]:
-        """Return the access rules that apply to the image service. Raises Forbidden if they are too many or too
-        long.
+        """Return the access rules that apply to the image service.
+
+        Raises Forbidden if they are too many or too long.
         """
         service = self._config.service_type
         rules = [rule for rule in rules if rule["service"] == service]

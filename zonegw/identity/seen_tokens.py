@@ -46,9 +46,7 @@ class SeenTokens:
         return found
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
-        """Store a token's validation, and drop a few tokens that expired before `ended_before` (microseconds since
-        1970).
-        """
+        """Store a token's validation, and drop a few tokens that expired before `ended_before` (microseconds)."""
         if self._waiting < _WAITING_MAX:
             self._waiting += 1
             self._store.when_ready(lambda: self._put(key, seen, ended_before))

@@ -252,9 +252,7 @@ def static_identity(user: str, project: str, roles: Iterable[str]) -> Identity:
 
 
 def with_implied(roles: Iterable[str]) -> frozenset[str]:
-    """Return the roles plus those that they imply in Keystone: an administrator is also a manager, member and
-    reader.
-    """
+    """Return the roles plus those that they imply in Keystone, where admin implies manager, member and reader."""
     found = {role.lower() for role in roles}
     for position, role in enumerate(_HIERARCHY):
         if role in found:
@@ -308,9 +306,7 @@ def _rows(path: Path) -> list[dict[str, Any]]:
 
 @contextmanager
 def _edit_rows(path: Path) -> Iterator[list[dict[str, Any]]]:
-    """Yield the token file's entries for editing under a lock, and replace the file atomically if the block
-    succeeds.
-    """
+    """Yield the token file's entries for editing under a lock, and then replace the file atomically."""
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)  # others may change tokens at the same time

@@ -86,9 +86,7 @@ class UnifiedLimits:
         return self._rules.bound(project, name)
 
     async def run(self) -> None:
-        """Fetch the limits at start and every `keystone_refresh_s`, or ten times as often after a failure, until
-        cancelled.
-        """
+        """Fetch the limits every `keystone_refresh_s`, or ten times as often after a failure, until cancelled."""
         while True:
             await self.refresh()
             await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._has_failed else 1))
@@ -135,9 +133,7 @@ class UnifiedLimits:
         return [msgspec.json.decode(body, type=_List) for body in await self._keystone.as_system(*paths)]
 
     def _warning(self, limits: list[_Limit]) -> str | None:
-        """Return a warning if the limits in force may differ from what the operator meant to register, and else
-        None.
-        """
+        """Return a warning if the limits in force may differ from what the operator meant to register."""
         chosen = self._rules.keystone_region
         regions = {limit.region_id for limit in limits}
         named = ", ".join(sorted(filter(None, regions)))

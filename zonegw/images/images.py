@@ -81,9 +81,7 @@ class Images(ImageWrites):
         return self.show_written(request.who, await self.change(request, uuid, changes, "modify_image"))
 
     async def change(self, request: Request, uuid: str, changes: Changes, action: str) -> Image:
-        """Apply already validated changes if the client may perform `action`, and return the image as it was
-        written.
-        """
+        """Apply validated changes if the client may perform `action`, and return the image as it was written."""
         with self.store.transaction(grows=True) as txn:
             image = self.writable(txn, request.who, uuid, action)
             position = self.append_update(txn, request, image, changes)

@@ -63,9 +63,7 @@ class Members:
         return _member(await self._images.change(request, uuid, changes, "add_member"), project)
 
     async def answer(self, request: Request, uuid: str, project: str, status: str) -> SharedMember:
-        """Set the status with which `project` accepts or rejects a shared image. Only it or an administrator may do
-        so.
-        """
+        """Set a member's status, such as `accepted`. Only that project or an administrator may do so."""
         if status not in visibility.MEMBER_STATUSES:
             raise BadRequest(f"status must be one of {', '.join(visibility.MEMBER_STATUSES)}, not {status!r:.60}")
         image = self._writable_image(request, uuid, "modify_member")

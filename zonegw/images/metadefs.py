@@ -87,8 +87,9 @@ class Metadefs:
         return [metadef for metadef in found if metadef is not None and self._may_see(who, metadef)]
 
     def show(self, who: Identity, namespace: str, *actions: str) -> Metadef:
-        """Return the namespace after checking that `who` may perform all `actions` on it. Raises NotFound or
-        Forbidden.
+        """Return the namespace after checking that `who` may perform all `actions` on it.
+
+        Raises NotFound or Forbidden.
         """
         return self._authorize(who, namespace, metadefs.get(self._store.committed(), namespace), actions)
 

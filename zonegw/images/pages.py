@@ -393,9 +393,7 @@ def _first_key(query: ListQuery) -> tuple[SortKey, bool]:
 
 
 def _before_group_of(image: Image, query: ListQuery) -> bytes:
-    """Return the index position that precedes, in the list's direction, all images with this image's first sort
-    value.
-    """
+    """Return the index position at which the list reaches the images that share this image's first sort value."""
     sort, reverse = _first_key(query)
     value = listing.sort_value(image, sort)
     return value + _AFTER_ALL if reverse else value

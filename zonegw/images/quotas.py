@@ -65,9 +65,7 @@ class Quotas:
         return None if bound == UNBOUNDED else bound * MIB
 
     def has_staging_share(self, txn: Txn, project: str | None, total: int) -> bool:
-        """Return whether the project may stage one more image within its fair share of the zone's `total` staging
-        slots.
-        """
+        """Return whether the project is within its fair share of the `total` slots for images with staged data."""
         waiting = self._activity.staging(txn)
         if 2 * len(waiting) < total:  # Every project is within its share then, so no owner needs to be looked up.
             return True

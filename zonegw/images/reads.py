@@ -61,8 +61,7 @@ class ImageReads:
         return self.show(who, image["uuid"])
 
     def show_written(self, who: Identity, written: Image) -> Image:
-        """Return the image for the response to a write: its current state, or `written` if it is now deleted or
-        invisible.
+        """Return the image for a write's response: its current state, or `written` if it is deleted or invisible.
 
         An error response would wrongly suggest that the write had failed.
         """

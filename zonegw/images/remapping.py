@@ -58,9 +58,7 @@ class Remapping:
             await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else LOOK_S)
 
     async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
-        """Replace the project ID `local` by `shared` in images, and yield (UUID, reason) for each image that keeps
-        it.
-        """
+        """Replace project ID `local` by `shared` in images. Yield (UUID, reason) for each image that keeps it."""
         zone = self._images.zone
         is_used_elsewhere = False
         async for image in images_in(self._images, [listing.owner_scope(local)]):

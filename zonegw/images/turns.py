@@ -147,8 +147,9 @@ class Turns:
 
     @contextlib.asynccontextmanager
     async def reading(self, project: str) -> AsyncIterator[Turn]:
-        """Yield a `Turn` that time-slices the block's work on a list of the project. Its first slice has already
-        begun.
+        """Yield a `Turn` that time-slices the block's work on a list of the project.
+
+        Its first slice has already begun.
         """
         state = self._project(project)
         turn = Turn(state, self._limits.list_turn_max_s, lambda: len(self._projects), self._clock)

@@ -315,8 +315,9 @@ class ImageWrites(ImageReads):
         return self.catalogue.get(txn, image["uuid"]) or image
 
     def _append(self, txn: Txn, request: Request, uuid: str, command: Command, time_us: int = 0) -> int:
-        """Queue a write to an existing image, and return its position. If the image's create is parked, park the write
-        too.
+        """Queue a write to an existing image, and return its position.
+
+        If the image's create is parked, park the write too.
         """
         create = self.catalogue.pending_create(txn, uuid)
         is_parked = create is not None and create["state"] == "parked"
@@ -343,8 +344,7 @@ class ImageWrites(ImageReads):
             self.events.image_changed(txn, before, after, self.queue.highest_position(txn) if awaits else 0)
 
     def _withdraw(self, txn: Txn, uuid: str) -> bool:
-        """Remove all pending writes of a new image from the queue if none was ever sent, and return whether that was
-        done.
+        """Remove a new image's pending writes from the queue if none was ever sent. Return whether they were.
 
         Only writes of this process are certain to be unsent, because the database may have been restored from an older
         copy.

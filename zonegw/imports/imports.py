@@ -196,9 +196,7 @@ class Imports:
         return [] if self._is_covered_by_running_job(image, wanted) else self._check_import(request, image, wanted)
 
     def _is_for_clones(self, wanted: Wanted) -> bool:
-        """Return whether the import copies an image into one Ceph store of this zone, as Nova requests before it
-        clones.
-        """
+        """Return whether the import is a copy into one Ceph store of this zone, as Nova requests for cloning."""
         if wanted.method == COPY_IMAGE and not wanted.all_stores and len(wanted.stores) <= 1:
             with suppress(BadRequest):
                 return self._stores.kind(self._stores.choose(next(iter(wanted.stores), None))) == "rbd"
@@ -258,10 +256,10 @@ class Imports:
             quotas.check_uploading(read, image["owner"])
 
     def _targets(self, image: Image, wanted: Wanted) -> list[str]:
-        """Return the import's target stores that lack the data. This zone's come first, because they need no other
-        zone.
+        """Return the import's target stores that lack the data.
 
-        Raises Conflict for an unknown store, or BadRequest if a store that the client named already has the image.
+        This zone's come first, because they need no other zone. Raises Conflict for an unknown store, or BadRequest if
+        a store that the client named already has the image.
         """
         try:
             names = self._stores.names() if wanted.all_stores else [self._stores.choose(s) for s in wanted.stores]

@@ -277,8 +277,7 @@ class JobSteps:
         return {"placed": [], "owned": job.owned + len(keys), "position": position, "registered": keys}
 
     def _injected_properties(self, job: Job) -> Fields:
-        """Return the properties that the operator's settings inject into the imported image, unless the client is
-        exempt.
+        """Return the properties that the settings inject into the imported image, unless the client is exempt.
 
         Property protections don't apply to them.
         """

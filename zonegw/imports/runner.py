@@ -248,9 +248,7 @@ class Import:
         return data.whole(self._limits.data_chunk_bytes)
 
     async def _open_source(self, image: Image) -> AsyncGenerator[bytes]:
-        """Open the data to import: the unpacked or converted data if any, else the staged data, else the image's
-        own.
-        """
+        """Open the data to import: the unpacked or converted data, else the staged data, else the image's own."""
         reader = self._runner.reader
         staged = self._progress.staged
         data = self._changed or await (reader.open(image) if staged is None else reader.find(staged))

@@ -106,8 +106,7 @@ class Workspace:
             asyncio.get_running_loop().run_in_executor(None, self._files.pop(path).close)
 
     def _check_free_space(self) -> None:
-        """Raise StorageFull if the work directory has less than twice the disk reserve free, after trying to free
-        space.
+        """Ensure that twice the disk reserve is free in the work directory, or raise StorageFull.
 
         So imports fail well before the gateway refuses other writes.
         """
@@ -145,9 +144,7 @@ class Workspace:
         return ended
 
     def _start(self, arguments: tuple[str, ...]) -> subprocess.Popen[bytes]:
-        """Start the worker process with a minimal environment, because the gateway's environment may contain
-        secrets.
-        """
+        """Start the worker process with a minimal environment, because the gateway's may contain secrets."""
         kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONHOME") if name in os.environ}
         return subprocess.Popen(
             [sys.executable, "-BPS", worker.__file__, str(self.largest.size), *arguments],

@@ -187,9 +187,7 @@ class Broker:
         self._declared: set[str] = set()
 
     async def declare(self, priority: str) -> None:
-        """Declare the exchange and each topic's queue for `priority`, so that events are kept until a listener
-        connects.
-        """
+        """Declare the exchange and the queues for `priority`, so that events are kept until a listener connects."""
         rules = self._rules
         channel = type(self._channel)
         kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
@@ -216,8 +214,9 @@ class Broker:
             await declare(self._channel, name, **kind)
 
     async def send(self, events: Sequence[Event]) -> None:
-        """Publish the events in order, and wait until the broker confirms them. With no events, check the
-        connection.
+        """Publish the events in order, and wait until the broker confirms them.
+
+        With no events, check the connection.
         """
         if not self._connection.is_opened:
             raise ConnectionError("the connection was closed")
@@ -258,8 +257,9 @@ class Broker:
 
 
 def _body(event: Event, topic: str, publisher: str) -> bytes:
-    """Encode an event as an oslo.messaging message. A resent event has the same IDs, so listeners can detect
-    duplicates.
+    """Encode an event as an oslo.messaging message.
+
+    A resent event has the same IDs, so listeners can detect duplicates.
     """
     timestamp = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
     message = {

@@ -69,9 +69,7 @@ class Outbox:
         self.filled = asyncio.Event()
 
     def add(self, txn: Txn, event: Event) -> None:
-        """Append an event, or drop and count it if the outbox is full, so that a broker's outage never blocks a
-        write.
-        """
+        """Append an event, or drop it if the outbox is full, so that a broker's outage never blocks a write."""
         sums = totals(txn)
         row = msgspec.msgpack.encode(event)
         max_bytes = self._max_bytes if event.type in _ESSENTIAL else self._max_bytes // 2
@@ -105,8 +103,9 @@ class Outbox:
         txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
 
     def retract(self, txn: Txn, position: int) -> bool:
-        """Remove the events of the refused write at `position` that are still held back. Return whether there were
-        any.
+        """Remove the events of the refused write at `position` that are still held back.
+
+        Return whether there were any.
         """
         rows = _events(txn, _FIRST + u64(position), _FIRST + u64(position + 1))
         if keys := [key for key, event in rows if event and self._is_held(event)]:

@@ -147,8 +147,9 @@ def of_task(job: Job, keep_us: int) -> Described:
 
 
 def of_namespace(before: Metadef | None, after: Metadef | None, action: str, now_us: int) -> Described:
-    """Yield the events for a change of a namespace of metadata definitions. `action` is the policy rule that allowed
-    it.
+    """Yield the events for a change of a namespace of metadata definitions.
+
+    `action` is the policy rule that allowed it.
     """
     latest = after or before
     assert latest is not None

@@ -81,9 +81,7 @@ class Publisher:
         return "; ".join(filter(None, [self._failure, loss if self._outbox.has_dropped_lately(sums) else ""])) or None
 
     def document(self) -> dict[str, Any]:
-        """Return the status fields about notifications: how many wait, how many were dropped, and the age of the
-        oldest.
-        """
+        """Return the status fields: the numbers of waiting and dropped notifications, and the oldest one's age."""
         read = self._store.committed()
         sums = totals(read)
         return {

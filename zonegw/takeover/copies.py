@@ -40,8 +40,9 @@ class FinishGlanceCopy(Step[None]):
 
 
 class GlanceCopies:
-    """Writes data from Glance to the default store. Quotas and inspection are skipped, because Glance accepted the
-    data.
+    """Writes data from Glance to the default store.
+
+    Quotas and inspection are skipped, because Glance accepted the data.
     """
 
     def __init__(self, store: Store, blobs: Blobs) -> None:
@@ -88,9 +89,7 @@ class GlanceCopies:
 
 
 def made_for(txn: Txn, uuid: str) -> list[Location]:
-    """Return the location of the latest copy from Glance for this image, in a list that is empty if none exists any
-    more.
-    """
+    """Return a list with the location of the image's latest copy from Glance, or an empty list if there is none."""
     placed: Location | None = txn.row("meta", _row(uuid))
     return [placed] if placed and owners.owner(txn, placed["key"]) == uuid.lower() else []
 

@@ -49,8 +49,9 @@ _SHOWN_CHARS_MAX = 60
 
 
 def properties_of(image: Document) -> Document:
-    """Return the custom properties of an image document. A null becomes an empty string, as in newer releases of
-    Glance.
+    """Return the custom properties of an image document.
+
+    A null becomes an empty string, as in newer releases of Glance.
     """
     return {name: "" if value is None else value for name, value in image.items() if name not in _NO_PROPERTIES}
 

@@ -95,8 +95,7 @@ class Export:
         return self._imports.get(uuid.lower(), {}).get("state")
 
     def _export_deletion(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
-        """Delete in Glance an image that was deleted here, if `delete` is set and that is safe; else report why it
-        stays.
+        """Repeat this zone's deletion of an image in Glance if `delete` is set and it is safe, or report why not.
 
         `users` maps (store, object name) to an image of the catalogue that still uses the object.
         """
@@ -289,9 +288,7 @@ class Export:
             raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
 
     def _is_in_pool(self, url: str) -> bool | None:
-        """Return whether Glance has a store in the Ceph cluster and pool of this URL, or None if it doesn't reveal
-        that.
-        """
+        """Return whether Glance has a store in this URL's Ceph cluster and pool, or None if it hides its stores."""
         if (found := self._glance.get("info/stores/detail", 403, 404)) is None:
             return None
         pools = (store.get("properties", {}) for store in found["stores"] if store.get("type") == "rbd")

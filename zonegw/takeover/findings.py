@@ -1,6 +1,4 @@
-"""Stores the decisions of a migration from Glance in the table `meta`, and words the problems that its commands
-share.
-"""
+"""Stores the decisions of a migration from Glance, and defines the problem messages that its commands share."""
 
 import hashlib
 
@@ -58,9 +56,7 @@ def is_empty(image: Document) -> bool:
 
 
 def accept(txn: Txn, record: Document) -> None:
-    """Record an operator's decision that an image's data are right, and that the hashes in Glance's `record` are
-    wrong.
-    """
+    """Record an operator's decision that an image's data are right, and the hashes in Glance's `record` wrong."""
     txn.put_row("meta", _accepted(record["uuid"]), [record["checksum"], record["os_hash_value"]])
 
 

@@ -75,9 +75,7 @@ class Gateway:
             after = page[-1]["uuid"]
 
     def states(self) -> dict[str, str]:
-        """Return the state of each image of the unfinished migration by UUID: `imported`, or `changed` or `deleted`
-        here.
-        """
+        """Return the state of each image in the unfinished migration by UUID: `imported`, `changed` or `deleted`."""
         self.ask("settle")
         return {entry["uuid"]: entry["state"] for entry in self.listed("unfinished")}
 

@@ -258,9 +258,7 @@ class Glance:
             raise GlanceRefused(502, "Glance aborted the download: see its log") from None
 
     def until_closed(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the pieces, but raise GlanceError once this client is closed, so that Ctrl-C ends transfers in all
-        threads.
-        """
+        """Yield the pieces, but raise GlanceError after `close`, so that Ctrl-C ends all threads' transfers."""
         for piece in pieces:
             if self._is_closed:
                 raise GlanceError("the transfer was interrupted")

@@ -100,8 +100,7 @@ class Import:
         }
 
     def _with_urls(self, offer: Document) -> Document | None:
-        """Return the offer with the image's location URLs from Glance, or marked `hidden` if Glance doesn't show them
-        all.
+        """Return the offer with the image's location URLs, or marked `hidden` if Glance doesn't show them all.
 
         `direct_url` may be only one of several locations. Returns None after reporting a refusal.
         """
@@ -146,9 +145,7 @@ class Import:
         report.done(uuid, result["outcome"], *result["notes"])
 
     def _changes_here(self, image: Document, members: list[Document]) -> list[str]:
-        """Describe how an image that imports no longer update, as after a change in this zone, differs from
-        Glance's.
-        """
+        """Describe how this zone's image differs from Glance's, for an image that the import didn't overwrite."""
         [here] = self._gateway.each("show", [image["id"]])
         if here["image"] is None or not here["is_home"]:
             return []

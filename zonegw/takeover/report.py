@@ -66,9 +66,7 @@ class Report:
 
     @contextmanager
     def about(self, uuid: str) -> Iterator[None]:
-        """Record a refusal by Glance or the gateway in the block as this image's problem, so that the command
-        continues.
-        """
+        """Catch a refusal by Glance or the gateway in the block, and record it as a problem of this image."""
         try:
             yield
         except (GlanceRefused, GatewayRefused) as refused:

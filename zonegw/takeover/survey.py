@@ -84,9 +84,7 @@ class Survey:
 
     @contextmanager
     def about(self, uuid: str) -> Iterator[None]:
-        """Record a refusal in the block as this image's problem, unless Glance has deleted the image since listing
-        it.
-        """
+        """Record a refusal in the block as this image's problem, unless Glance has deleted the image meanwhile."""
         with self._report.about(uuid):
             try:
                 yield

@@ -21,9 +21,7 @@ class Witness:
         self._report = report
 
     def _unclaimed(self) -> list[tuple[Document, Document]]:
-        """Return each stored object that no image uses, with the gateway's description of the image that it is named
-        after.
-        """
+        """Return each stored object that no image uses, with the gateway's description of the UUID in its name."""
         objects = self._gateway.ask("unclaimed")
         images = self._gateway.listed("catalogue") if objects else ()
         lent = {name for image in images for name in image["named_after_others"]}

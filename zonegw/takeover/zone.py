@@ -68,8 +68,9 @@ class Offer(msgspec.Struct):
 
 
 class Exported(msgspec.Struct):
-    """Glance's record of an exported image. `lend` means that Glance shares the objects that the image uses in
-    place.
+    """Glance's record of an exported image.
+
+    `lend` means that Glance shares the objects that the image uses in place.
     """
 
     record: Document
@@ -121,9 +122,7 @@ async def for_each(work: Callable[[Item], Awaitable[Found]], items: Sequence[Ite
 
 
 def namesake(key: str) -> str:
-    """Return the name of the adopted object with this key in lower case. Glance and Nova use an image's UUID as the
-    name.
-    """
+    """Return the lower-case name of the object behind a data key. Glance and Nova name objects by image UUID."""
     return keys.name_of(key).partition("..")[0].lower()
 
 
@@ -297,10 +296,10 @@ class Zone:
     async def _by_urls(
         self, urls: list[tuple[str, str | None]], record: Document, result: Result
     ) -> tuple[list[InPlace], list[str]]:
-        """Resolve Glance's location URLs to objects in this zone's stores. Return them, and why other URLs are
-        unusable.
+        """Resolve Glance's location URLs to objects in this zone's stores.
 
-        A recorded size of 0 is ignored, because older OpenStack releases left the size of instance snapshots at 0.
+        Return them, and why other URLs are unusable. A recorded size of 0 is ignored, because older OpenStack releases
+        left the size of instance snapshots at 0.
         """
         places = []
         reasons = []

@@ -11,16 +11,17 @@ from zonegw.stores.interface import Checked, Maintained
 
 logger = logging.getLogger(__name__)
 
-# Requests are billed, so a store that works is asked seldom, unless it sets `recheck`.
+# Requests are billed, so a healthy store is checked rarely, unless it sets `recheck`.
 WORKING_EVERY_S = 300
 FAILING_EVERY_S = 10
 
 
 class StoreChecks:
-    """`problems` has what is wrong with each store, under the name `store NAME`.
+    """Periodic health checks of the data stores, with their latest results.
 
-    `space_kept` says, by the name of the store, why deletes free no space. That is no error: deleted images with clones
-    are usual, and versions may be wanted.
+    `problems` maps `store NAME` to the error of each failing store. `space_kept` maps a store's name to the reason why
+    deletes free no space there. That is not an error: deleted images with clones are common, and versioning may be
+    intended.
     """
 
     def __init__(self, stores: Collection[object], limits: Limits) -> None:
@@ -31,7 +32,10 @@ class StoreChecks:
         self._wait_s = limits.store_idle_max_s
 
     async def run(self) -> None:
-        """Check now and then, and let the stores do their own work; never returns if there are such stores."""
+        """Run the periodic checks and the stores' background maintenance until cancelled.
+
+        Returns at once if no store supports either.
+        """
         async with asyncio.TaskGroup() as group:
             for store in self._stores:
                 group.create_task(self._watch(store))
@@ -57,7 +61,10 @@ class StoreChecks:
                     await store.recheck.wait()
 
     async def _ask_about_space(self, store: Checked) -> None:
-        """Also if the check has failed: the store may be full. Without an answer, the last one stands."""
+        """Update the store's entry in `space_kept`; keep the previous entry if the request fails.
+
+        This runs even after a failed health check, because the store may be full.
+        """
         was_due = store.recheck.is_set()
         with suppress(TimeoutError, GatewayError):
             async with asyncio.timeout(self._wait_s):
@@ -69,6 +76,7 @@ class StoreChecks:
             store.recheck.clear()
 
     async def _problem(self, store: Checked) -> str | None:
+        """Check the store once, and return the error message, or None if the store is healthy."""
         try:
             async with asyncio.timeout(self._wait_s):
                 await store.check()

@@ -1,4 +1,4 @@
-"""Requests to a data store over HTTP: time limits, retries, ranges and errors, as Swift and S3 share them."""
+"""HTTP code that the Swift and S3 stores share: timeouts, retries, range reads and the translation of errors."""
 
 import asyncio
 import logging
@@ -28,13 +28,15 @@ logger = logging.getLogger(__name__)
 
 FULL = frozenset({413, 507})
 FINE = frozenset({200, 201, 202, 204, 206})
-# Stores are checked with this name, or with names that begin with it. No image data get such a name.
+# The name, or name prefix, of the objects that health checks write. Image data never get such a name.
 PROBE = "zonegw-check"
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`path` is not quoted. The statuses in `also` are no errors."""
+    """An HTTP request to a data store. `path` is not URL-quoted. `also` lists the error statuses that the caller
+    accepts as a normal response.
+    """
 
     method: str
     path: str
@@ -50,7 +52,7 @@ class Request:
 
     @property
     def query(self) -> str:
-        """In the canonical form of S3's signatures."""
+        """The query string, in the canonical form that S3 signatures require."""
         pairs = sorted((self.params or {}).items())
         return "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in pairs)
 
@@ -59,13 +61,16 @@ class Request:
 
 
 def unix_time(text: str) -> float:
-    """Of a time in a store's list, which is UTC unless it has an offset. Raises ValueError."""
+    """Convert an ISO 8601 time from a store's listing to Unix time. UTC is the default zone. Raises ValueError."""
     time = datetime.fromisoformat(text)
     return time.replace(tzinfo=time.tzinfo or UTC).timestamp()
 
 
 class Connection(ABC):
-    """The connections of one store. All calls raise NotFound, StorageFull or DataUnavailable."""
+    """The base class for the HTTP client of one data store.
+
+    Failed requests raise NotFound, StorageFull or DataUnavailable.
+    """
 
     def __init__(self, name: str, limits: Limits, tls: ssl.SSLContext) -> None:
         self._name = name
@@ -78,11 +83,13 @@ class Connection(ABC):
 
     @abstractmethod
     async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
-        """`_send` the request with the store's credentials."""
+        """Add the store's credentials to the request, and send it through `_send`."""
 
     @abstractmethod
     def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
-        """The status that a refusal with this body amounts to, and its description for operators."""
+        """Interpret an error response with the body `text`. Return the HTTP status to treat it as, and a description
+        for operators.
+        """
 
     @asynccontextmanager
     async def ask(
@@ -97,7 +104,10 @@ class Connection(ABC):
         also: tuple[int, ...] = (),
         attempts: int | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """The response to a request for `path` below the account or bucket, if it is a success or in `also`."""
+        """Send a request with retries, and yield the response. `path` is relative to the account or bucket.
+
+        An error status raises an exception, unless it is listed in `also`.
+        """
         request = Request(method, path, headers, params, body, data, also)
         try:
             answer = await self._retries.run(
@@ -114,7 +124,7 @@ class Connection(ABC):
                 await body.left_alone()
 
     async def document(self, request: Request, attempts: int | None = None) -> bytes:
-        """The body of the response; nothing if its status is in `also`."""
+        """Send the request with retries, and return the whole response body; b"" if the status is in `request.also`."""
         return await self._retries.run(partial(self._whole, request), is_write=request.is_write, attempts=attempts)
 
     async def _whole(self, request: Request) -> bytes:
@@ -126,18 +136,18 @@ class Connection(ABC):
             return body
 
     def _is_failure(self, body: bytes) -> bool:
-        """Whether a body reports an error, although its status did not."""
+        """Return whether a response body reports an error despite a successful status. Subclasses may override this."""
         return False
 
     async def size(self, path: str) -> int | None:
-        """Bytes of an object; None if there is none."""
+        """Return the size of an object in bytes, or None if it doesn't exist."""
         async with self.ask("HEAD", path, also=(404,)) as answer:
             if answer.status != 404 and answer.content_length is None:
                 raise DataUnavailable(f"store {self._name} returned no Content-Length for an object")
             return None if answer.status == 404 else answer.content_length
 
     def read(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        """An object's data from `start` up to `end`."""
+        """Stream an object's bytes from `start` up to `end`, and resume if the connection breaks."""
         return resumed(self._name, lambda at: self._range(path, at, end), start, end, self._limits.fetch_attempts_max)
 
     async def _range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
@@ -165,12 +175,12 @@ class Connection(ABC):
     async def _send(
         self, request: Request, base: str, credentials: Mapping[str, str], **options: Any
     ) -> aiohttp.ClientResponse:
-        """One request for the path below the URL `base`, which is quoted."""
+        """Send the request once, with the `credentials` headers. `base` is the quoted URL of the account or bucket."""
         path = f"/{quote(request.path)}" if request.path else ""
         url = URL(f"{base}{path}?{request.query}", encoded=True)
         # A redirect would take the credentials elsewhere, and the page there would count as the store's confirmation.
         options |= {"headers": {**(request.headers or {}), **credentials}, "allow_redirects": False}
-        if request.is_write:  # a store answers after the data are on all disks, or after it has joined the parts
+        if request.is_write:  # the store responds only after it has replicated the data, or joined the parts
             options["timeout"] = self._timeout(self._limits.store_put_wait_max_s)
         if request.body is not None:
             return await request.body.send(self._http(), request.method, url, **options)
@@ -178,7 +188,10 @@ class Connection(ABC):
 
     @contextmanager
     def translated(self, body: Body | None = None) -> Iterator[None]:
-        """Turn errors of the connection, and of reading an answer, into those of the gateway."""
+        """Convert connection errors and response-parsing errors in the block into gateway errors.
+
+        An error that the source of `body` raised passes unchanged.
+        """
         try:
             yield
         except (aiohttp.ClientError, OSError, ValueError, LookupError, TypeError, RecursionError, SyntaxError) as error:
@@ -201,6 +214,7 @@ class Connection(ABC):
         return DataUnavailable(f"store {self._name} returned an invalid response", cause=f"{error!r:.200}")
 
     def _refusal(self, request: Request, answer: aiohttp.ClientResponse, text: bytes) -> GatewayError:
+        """Return the gateway error for an error response with the body `text`."""
         status, cause = self._explained(answer, " ".join(text.decode(errors="replace").split()))
         cause = f"{request.method} /{request.path}: {cause}"
         store = f"store {self._name}"
@@ -229,7 +243,7 @@ class Connection(ABC):
         return self._session
 
     def _timeout(self, read_s: float) -> aiohttp.ClientTimeout:
-        limits = self._limits  # `connect` includes the answer of a proxy
+        limits = self._limits  # `connect` includes the response of a proxy
         return aiohttp.ClientTimeout(
             total=None,
             connect=limits.store_connect_max_s + limits.store_idle_max_s,

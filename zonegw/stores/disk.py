@@ -1,7 +1,7 @@
-"""Calls to a file system that may hang, as NFS does while its server is away.
+"""Runs file system calls that may hang, as NFS calls do while the server is unreachable.
 
-Such a call can't be interrupted. So it runs in a thread that serves only this file system and doesn't keep the process
-from ending, and its caller waits for a limited time. A call that was given up may still take effect later.
+Such a call can't be interrupted. It therefore runs in a daemon thread that serves only this file system, and its caller
+waits with a timeout. A call that has timed out may still take effect later.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 # A thread without work ends after this time. Starting one takes a tenth of a millisecond.
 _IDLE_S = 2.0
-# For all uploads of a store. Writes go to the page cache; syncs that wait together share a commit of the file system.
+# Threads for all uploads of a store. Writes go to the page cache; concurrent syncs share a commit of the file system.
 _WRITE_THREADS = 4
 _SYNC_THREADS = 16
 
@@ -37,7 +37,7 @@ class DiskHangs(StoreAway):
 
 
 class Call(Future[T]):
-    """A call that may take `max_s` from when a thread begins it."""
+    """The future of a blocking call, with a timeout of `max_s` that counts from when a thread starts the call."""
 
     def __init__(self, work: Callable[[], T], lane: "Lane", max_s: float) -> None:
         super().__init__()
@@ -48,12 +48,15 @@ class Call(Future[T]):
         self._begun_at: float | None = None
 
     def left_s(self) -> float:
-        """A call that waits for a thread is not late while those before it make progress: a busy disk doesn't hang."""
+        """Return the seconds until the call times out; zero or less if it is overdue.
+
+        A queued call doesn't time out while the calls before it make progress: a busy disk is not a hanging one.
+        """
         since = self._begun_at or max(self._made_at, self._lane.moved_at)
         return since + self.max_s - time.monotonic()
 
     def run(self, running: set["Call[Any]"]) -> None:
-        """Make the call, unless it was cancelled. It is in `running` meanwhile."""
+        """Execute the call in this thread, unless it was cancelled. The call is in the set `running` while it runs."""
         if not self.set_running_or_notify_cancel():
             return
         self._begun_at = self._lane.moved_at = time.monotonic()
@@ -69,8 +72,10 @@ class Call(Future[T]):
 
 
 class Lane:
-    """At most `threads_max` threads that begin calls in their order. Unlike those of ThreadPoolExecutor, they are not
-    waited for when the process ends."""
+    """A pool of at most `threads_max` threads that start calls in the order of submission.
+
+    Unlike the threads of ThreadPoolExecutor, they don't delay the exit of the process.
+    """
 
     def __init__(self, threads_max: int, running: set[Call[Any]]) -> None:
         self.moved_at = -math.inf
@@ -82,7 +87,7 @@ class Lane:
         self._is_ending = False
 
     def start(self, work: Callable[[], T], max_s: float) -> Call[T]:
-        """Queue a call. Any thread may do that."""
+        """Queue `work` with a timeout of `max_s`, and return its future. Thread-safe."""
         call = Call(work, self, max_s)
         with self._changed:
             while self._waiting and self._waiting[-1].cancelled():
@@ -103,7 +108,7 @@ class Lane:
     def _serve(self) -> None:
         while (call := self._next()) is not None:
             call.run(self._running)
-            del call  # with its data
+            del call  # free the call's data before waiting for the next call
 
     def _next(self) -> Call[Any] | None:
         with self._changed:
@@ -117,8 +122,11 @@ class Lane:
 
 
 class Disk:
-    """The threads for one directory; `name` says whose it is. While `file_threads_max` calls are late, further ones are
-    refused at once, so that the number of stuck threads is bounded."""
+    """The thread pools that run the blocking calls to one file system or Ceph cluster, with timeouts.
+
+    `name` and `medium` appear in error messages. While `file_threads_max` calls are overdue, new calls are refused at
+    once, which bounds the number of stuck threads.
+    """
 
     def __init__(self, name: str, limits: Limits, medium: str = "file system") -> None:
         self.limits = limits
@@ -129,7 +137,7 @@ class Disk:
         self.writes, self.syncs = Lane(_WRITE_THREADS, self._running), Lane(_SYNC_THREADS, self._running)
 
     def lane(self) -> Lane:
-        """A further thread, for calls that must keep their order or must not wait for others."""
+        """Return a new single-thread pool, for calls that must keep their order or must not wait for other calls."""
         return Lane(1, self._running)
 
     def _late(self) -> int:
@@ -137,25 +145,33 @@ class Disk:
 
     @property
     def problem(self) -> str | None:
-        """Says that the file system hangs, while a call is late."""
+        """The status message that the storage doesn't respond, while a call is overdue; otherwise None."""
         return f"the {self._medium} of {self._name} does not respond" if self._late() else None
 
     def start(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> Call[T]:
-        """Queue a call that may take `max_s`, by default `file_call_max_s`. Raises DiskHangs."""
+        """Queue `work` with a timeout of `max_s`, by default `file_call_max_s`, and return its future.
+
+        Raises DiskHangs if too many calls are overdue.
+        """
         most = self.limits.file_threads_max
         if len(self._running) >= most and self._late() >= most:
             raise self._hangs()
         return (lane or self.shared).start(work, max_s or self.limits.file_call_max_s)
 
     async def result(self, call: Call[T]) -> T:
-        """Wait for a call. Raises its error, or DiskHangs. A call that is given up before it began is never made."""
+        """Wait for a call and return its result. Raises the call's error, or DiskHangs on timeout.
+
+        If the wait ends before a thread has started the call, the call is cancelled.
+        """
         try:
             return await self.outcome(call)
         finally:
             call.cancel()
 
     async def outcome(self, call: Call[T]) -> T:
-        """The same for a call that is made even if this caller gives up."""
+        """Wait for a call and return its result. Unlike `result`, leave the call queued if the wait times out or is
+        cancelled.
+        """
         loop = asyncio.get_running_loop()
         while not call.done():
             if (left_s := call.left_s()) <= 0:
@@ -171,7 +187,7 @@ class Disk:
         return call.result()
 
     async def call(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> T:
-        """Make a call and wait for it. Raises its error, or DiskHangs."""
+        """Run `work` in a thread and return its result. Raises its error, or DiskHangs on timeout."""
         return await self.result(self.start(work, lane=lane, max_s=max_s))
 
     def _hangs(self) -> DiskHangs:
@@ -196,7 +212,7 @@ class File:
     disk: Disk
 
     async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DataUnavailable."""
+        """Yield the bytes from `start` up to `end` or the end of the file. Raises NotFound, DataUnavailable."""
         with closing(OpenFile(self)) as file:
             try:
                 size = await file.open()
@@ -212,8 +228,11 @@ class File:
 
 
 class OpenFile:
-    """A file that is read by one call after the other. Its descriptor is closed only after the last call has returned;
-    otherwise a call that was given up could read another file that got the same number."""
+    """A file that is read in the disk's threads, one call at a time.
+
+    Its descriptor is closed only after the last call has returned. Otherwise a call that has timed out could read
+    another file that has reused the descriptor.
+    """
 
     def __init__(self, file: File) -> None:
         self._path = file.path
@@ -233,7 +252,7 @@ class OpenFile:
         return await self.use(lambda handle: os.pread(handle, size, start))
 
     async def use(self, work: Callable[[int], T]) -> T:
-        """Call `work` with the descriptor. Raises its error, or DiskHangs."""
+        """Run `work` with the file descriptor in a thread, and return its result. Raises its error, or DiskHangs."""
         assert self._handle is not None
         return await self._call(partial(work, self._handle))
 
@@ -243,7 +262,7 @@ class OpenFile:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a call is still running."""
+        """Whether a call on this file is still queued or running."""
         return self._last is not None and not self._last.done()
 
     def after_use(self, then: Callable[[], object]) -> None:

@@ -1,4 +1,4 @@
-"""Writes one file of a data store durably, and computes its digests on the way."""
+"""Writes one file of a data store durably, and computes its digests while writing."""
 
 import logging
 import os
@@ -17,20 +17,20 @@ from zonegw.stores.sparse import write_sparse
 
 logger = logging.getLogger(__name__)
 
-# Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
-# of others, which wait for it, are not delayed by seconds.
+# A background sync starts after this many bytes. That keeps the final fsync of a large upload short, so that it doesn't
+# delay other syncs by seconds.
 SYNC_BYTES = 16 << 20
 
 
 class _DirectoryAway(FileNotFoundError):
-    """The file is complete, but its path leads nowhere now."""
+    """A completely written file can't be published, because the store's directory is missing, as when unmounted."""
 
 
 class FileWriter:
-    """A temporary file at `path`, which becomes `target`.
+    """Writes data to a temporary file at `path`, and renames the file to `target` once it is durable.
 
-    One call to the file runs at a time, beside an early sync and the digests. The file is closed only after these calls
-    have returned, so that none can hit a reused descriptor.
+    One call to the file runs at a time, apart from a background sync and the hashing. The file is closed only after
+    these calls have returned, so that none can hit a reused descriptor.
     """
 
     def __init__(self, path: Path, target: Path, disk: Disk, after_write: Callable[[], None]) -> None:
@@ -39,7 +39,7 @@ class FileWriter:
         self._disk = disk
         self._after_write = after_write
         self._handle = -1
-        # The name that the file has now.
+        # The file that `discard` must delete: first the temporary file, then the target.
         self._made: Path | None = None
         self.md5 = Digest("md5")
         self.sha512 = Digest("sha512")
@@ -59,8 +59,9 @@ class FileWriter:
         self._made = self._path
 
     async def take(self, batch: list[bytes], pending_max: int) -> None:
-        """Write and digest a batch in the background, once fewer than `pending_max` are pending. Raises errors of
-        earlier batches."""
+        """Start to write and hash a batch in the background, after waiting until fewer than `pending_max` batches are
+        pending. Raises the errors of earlier batches.
+        """
         disk = self._disk
         while len(self._digesting) >= pending_max:
             await digested(*self._digesting.popleft())
@@ -79,7 +80,7 @@ class FileWriter:
 
     def _write(self, batch: list[bytes]) -> None:
         write_sparse(self._handle, batch)
-        with suppress(FileNotFoundError):  # the directory is away, and `finish` waits for it
+        with suppress(FileNotFoundError):  # the directory is missing; `finish` waits until it is back
             self._after_write()
 
     def _sync_early(self) -> None:
@@ -100,7 +101,9 @@ class FileWriter:
             await digested(*self._digesting.popleft())
 
     def _publish(self) -> None:
-        """After _DirectoryAway it can be called again."""
+        """Sync and close the file, rename it to the target, and sync the directories. May be retried after
+        `_DirectoryAway`.
+        """
         if self._handle >= 0:
             os.fsync(self._handle)
             self._close()
@@ -119,12 +122,15 @@ class FileWriter:
             raise _DirectoryAway(error.errno, error.strerror, error.filename) from None
 
     def discard(self, then: Callable[[], None]) -> Call[None]:
-        """Delete the file after the calls that are running, and call `then` in that thread."""
+        """Delete the file in a background thread once its running calls have ended, and call `then` in that thread."""
         running = [call for call in (self._last, self._syncing) if call is not None and not call.cancel()]
         return self._disk.syncs.start(partial(self._remove, running, then), self._disk.limits.file_sync_max_s)
 
     def _remove(self, running: list[Call[None]], then: Callable[[], None]) -> None:
-        """Never delete what was under the key before."""
+        """Wait for the `running` calls, delete the file that this writer created, and call `then`.
+
+        A file that an earlier write stored under the same key is never deleted.
+        """
         wait(running)
         with suppress(OSError):  # an error of writing, reported late
             self._close()
@@ -145,8 +151,11 @@ class FileWriter:
 
 
 def sync_and_uncache(handle: int) -> None:
-    """Sync, and free the page cache of what is synced. A night of backups, which nobody reads, would otherwise push
-    the catalogue and popular images out of it; and pages that were just freed are the cheapest to write to."""
+    """Sync the file, and drop its pages from the page cache where the system supports that.
+
+    Nightly backups, which are rarely read, would otherwise evict the catalogue and popular images. Pages that were just
+    freed are also the cheapest to write to.
+    """
     if not hasattr(os, "posix_fadvise"):  # macOS
         os.fsync(handle)
         return

@@ -43,31 +43,37 @@ from zonegw.stores.interface import (
 
 logger = logging.getLogger(__name__)
 
-# Pieces per batch.
+# The maximum number of pieces in a batch.
 PIECES_MAX = 256
-# What the uploads of a store have on its way to the disk together, unless each is down to one piece.
+# The budget for the unwritten data of all uploads to a store. Each upload may hold one piece even beyond it.
 _PENDING_MAX_BYTES = 32 << 20
-# Other gateways change a shared directory too. Adding up its files takes at most this part of the time.
+# Other gateways change a shared directory too. Measuring its usage takes at most this fraction of the time.
 _MEASURING_SHARE = 0.002
-# No row names the temporary file of a pack. Removing one that is in use only fails its write.
+# The suffix of a pack's temporary file, which the ledger doesn't record. Deleting one in use only fails its write.
 _DRAFT = ".draft"
 _DRAFT_MAX_S = 86_400
-# How a directory fails that is not mounted, or whose server restarts.
+# The errors of a directory that is not mounted, or whose server is restarting.
 _AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-# A deduplicating store frees space only with its next garbage collection.
+# How often, and at which interval, a write polls for freed space. A deduplicating store frees space only with its next
+# garbage collection.
 _FREEING_LOOKS = 100
 _FREEING_LOOK_S = 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
 def flat_directories(directory: Path, *further: Path) -> dict[str, Path]:
-    """Where Glance has put files, by their place."""
+    """Return the directories that may hold Glance's files, keyed by the suffix that selects them in an object name: ""
+    for `directory`, then "1", "2" and so on.
+    """
     return {"": directory} | {str(number): more for number, more in enumerate(further, 1)}
 
 
 def path_in(flat: dict[str, Path], key: str) -> Path:
-    """Objects that other services have named are in the directory itself, where Glance keeps them."""
+    """Return the path of the object `key`, given the result of `flat_directories`. Raises ValueError for a bad name.
+
+    The gateways' objects are in subdirectories. Other services' objects are at the top level, where Glance keeps them.
+    """
     if not _is_name(key):
         raise ValueError(f"{key!r} is not a data key")
     plain, place = split_place(key)
@@ -77,7 +83,10 @@ def path_in(flat: dict[str, Path], key: str) -> Path:
 
 
 class FilesystemStore:
-    """Files under `directory`, at most `max_bytes` of them together. Other gateways write to one that `is_shared`."""
+    """A data store that keeps each object as a file under `directory`, up to `max_bytes` in total.
+
+    With `is_shared`, other gateways write to the same directory.
+    """
 
     kind = "file"
 
@@ -125,19 +134,23 @@ class FilesystemStore:
         self.free_bytes = free_bytes(directory)
         self.device = directory.stat().st_dev
         self._disk_bytes = shutil.disk_usage(directory).total
-        # The size of the last upload that found no room.
+        # The size of the last write that was refused for lack of space.
         self._refused_bytes = 0
-        # The keys of the files that are set aside, as of the last look.
+        # The quarantine directory for corrupt files, and the keys that its last scan found.
         self._aside = directory / "damaged"
         self.damaged: set[str] = set()
         self._look_aside()
 
     def on_lack(self, make_room: Callable[[int, int], None]) -> None:
-        """`make_room(device, size)` frees so many bytes on the file system of this store, if it can."""
+        """Register the callback for low disk space. `make_room(device, size)` tries to make `size` bytes available on
+        that device.
+        """
         self._make_room = make_room
 
     def on_full(self, give_way: Callable[[int, str], Awaitable[bool]]) -> None:
-        """`give_way(size, key)` returns whether so many bytes are being freed in the background for that write."""
+        """Register the callback for a full store. `give_way(size, key)` returns whether `size` bytes are being freed in
+        the background for the write of `key`.
+        """
         self._give_way = give_way
 
     def _measured(self, directories: str) -> int:
@@ -151,19 +164,26 @@ class FilesystemStore:
             self.used_bytes += size
 
     async def mounted(self, is_mounted: bool) -> None:
-        """Whether the directory is the one that was used before. Raises DiskHangs, OSError."""
+        """Record whether the store's file system is mounted, and measure its usage when it returns.
+
+        Raises DiskHangs, OSError.
+        """
         if is_mounted and self.is_absent:
             await self.disk.call(partial(self._incoming.mkdir, exist_ok=True))  # the disk may be a new one
             await self.measure()
         self.is_absent = not is_mounted
 
     async def measure(self) -> None:
-        """Add up the files again, after others have written here. Raises DiskHangs, OSError."""
+        """Recompute `used_bytes` from the files, which other processes may have changed. Raises DiskHangs, OSError."""
         parts = (partial(self._measured, name) for name in (*await self.disk.call(self._directories), "incoming"))
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     async def watch(self) -> None:
-        """Measure the free space for `problem`; never returns."""
+        """Periodically measure free space, scan the quarantine directory, and request space if the disk reserve is
+        used.
+
+        In a shared directory, also measure usage and delete old temporary files. Runs until cancelled.
+        """
         measure_at = 0.0
         while True:
             await asyncio.sleep(self._limits.store_probe_keep_s)
@@ -184,7 +204,10 @@ class FilesystemStore:
         return self.path(name).absolute().as_uri()
 
     async def glance_names(self, url: str) -> list[str]:
-        """Glance does not quote the path."""
+        """Return the object names for Glance's `file://` location; none if it is outside this store's directories.
+
+        Glance does not URL-quote the path.
+        """
         found = re.fullmatch(r"file(?:system)?://(/[^\0]*)/([^/]+)", url)
         if found is None or not is_plain(found[2]):
             return []
@@ -201,20 +224,30 @@ class FilesystemStore:
             raise DataUnavailable(f"a directory of store {self.name} can't be listed", cause=error) from error
 
     def _temporary(self, key: str) -> Path:
-        """A further directory may be another file system. Two leaders may write one pack."""
+        """Return the temporary path to which the data of `key` are written before their rename.
+
+        A pack or manifest gets a unique name, because two leaders may write it at once. A file in an additional
+        directory is written there, because that may be another file system.
+        """
         if is_container(key):
             return self._incoming / f"{key}.{mint_key()}{_DRAFT}"
         return self.path(key).with_name(f".{key}.{mint_key()}") if split_place(key)[1] else self._incoming / key
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
-        """Of the files that gateways have written. A `prefix` is a key. Raises DiskHangs."""
+        """Yield name, size and modification time of each file that gateways have written.
+
+        `prefix`, if given, must be a data key. Raises DiskHangs.
+        """
         for directory in [prefix[:2]] if prefix else await self.disk.call(self._directories):
             listing = partial(self._files_in, directory, prefix)
             for found in await self.disk.call(listing, max_s=self._limits.file_sync_max_s):
                 yield found
 
     async def containers(self, digit: str) -> list[tuple[str, int, float]]:
-        """Those of the `names` that are packs or manifests, and begin with this digit. Raises DataUnavailable."""
+        """Return name, size and modification time of the packs and manifests whose names begin with the hex `digit`.
+
+        Raises DataUnavailable.
+        """
         if self.is_absent:
             raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
         return await self.disk.call(
@@ -251,11 +284,14 @@ class FilesystemStore:
             raise DataUnavailable(f"the disk of data store {self.name} failed; see the log", cause=error) from error
 
     async def sizes(self, keys: list[str]) -> list[int | None]:
-        """The `size` of each key; None too where the disk fails to tell it. Raises DiskHangs."""
+        """Return the size of each key's file; None if the file is missing or `stat` fails. Raises DiskHangs."""
         return await self.disk.call(lambda: list(map(self._readable_size, keys)), max_s=self._limits.file_sync_max_s)
 
     async def survey(self, names: list[str]) -> dict[str, int | None]:
-        """The `size` by name, from one call. Files that can't be opened are left out. Raises DiskHangs."""
+        """Return the file size for each name, or None for a missing file, using a single call to a thread.
+
+        Files that can't be opened are left out. Raises DiskHangs.
+        """
 
         def look() -> dict[str, int | None]:
             found = {}
@@ -282,7 +318,7 @@ class FilesystemStore:
             return None
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound."""
+        """Stream the bytes from `start` up to `end` or the end of the file. Raises NotFound, DataUnavailable."""
         return self.file(key).read(start, end, self._chunk_bytes)
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
@@ -324,7 +360,7 @@ class FilesystemStore:
         return _PENDING_MAX_BYTES // len(self._writing)
 
     async def _discard(self, key: str, writer: FileWriter, reason: BaseException) -> None:
-        """Remove what a failed write has left. If the disk hangs, that happens when it is back."""
+        """Delete the file of a failed write. If the disk hangs, the deletion happens when it responds again."""
 
         def removal_ended() -> None:
             if writer.leftover is not None:
@@ -340,7 +376,7 @@ class FilesystemStore:
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
-        """Turn errors of the disk into those of the gateway, and request a check of the store."""
+        """Convert disk errors in the block into gateway errors, and request a health check of the store."""
         try:
             yield
         except DiskHangs:
@@ -357,7 +393,10 @@ class FilesystemStore:
             raise DataUnavailable(message, cause=error) from error
 
     async def _check_room(self, key: str, size: int, *, measure: bool = False) -> None:
-        """Without `measure`, the disk is asked only if it had no room after the last write."""
+        """Ensure that `size` more bytes fit, freeing space if possible. Raises StorageFull, or StoreAway if unmounted.
+
+        Without `measure`, free space is measured again only if the last measurement was too low.
+        """
         if self.is_absent:
             raise StoreAway(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
@@ -375,7 +414,10 @@ class FilesystemStore:
             raise StorageFull(lack)
 
     async def _await_room(self, key: str, size: int) -> None:
-        """Writes ask one after the other, so that no more is removed than they need."""
+        """Request that space be freed for `size` bytes, and wait for it for at most `upload_wait_max_s`.
+
+        Writes request space one at a time, so that no more data are removed than they need.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.upload_wait_max_s), self._asking:
                 while self.room() < size and await self._give_way(size - self.room(), key):
@@ -387,7 +429,7 @@ class FilesystemStore:
                             return
 
     def room(self) -> int:
-        """The bytes that can still be written, as of the last measurement."""
+        """Return the number of bytes that can still be written, as of the last measurement."""
         return min(self.max_bytes - self.used_bytes, self.free_bytes - self._disk_reserve_bytes)
 
     def _lack(self, size: int) -> str | None:
@@ -398,28 +440,29 @@ class FilesystemStore:
         return None
 
     def problem(self) -> str | None:
-        """Why uploads are refused, as of the last measurement."""
+        """Return a message if quota or disk space was exhausted at the last measurement; otherwise None."""
         return self._lack(1)
 
     def lacks_room(self) -> bool:
-        """Whether uploads will soon be refused, or one was since the last call."""
+        """Return whether the store is nearly full, or has refused a write for lack of space since the last call."""
         part = self._limits.scarce_part
         refused = self._refused_bytes
         self._refused_bytes = 0
         is_low = self.free_bytes < self._disk_reserve_bytes + part * self._disk_bytes
         return is_low or refused > 0 or self.used_bytes > (1 - part) * self.max_bytes
 
-    # Damaged files wait in the directory `damaged` until their key is written again, or deleted.
+    # Quarantine: corrupt files stay in the directory `damaged` until their key is written again, or deleted.
 
     async def set_aside(self, key: str) -> None:
-        """Raises OSError, DiskHangs."""
+        """Move the key's corrupt file to the quarantine directory. Raises OSError, DiskHangs."""
         await self.disk.call(partial(self._move, self.path(key), self._aside / key, -1))
 
     async def put_back(self, key: str) -> None:
+        """Move the key's file from the quarantine directory back into the store."""
         await self.disk.call(partial(self._move, self._aside / key, self.path(key), 1))
 
     async def aside(self, key: str) -> tuple[File, int]:
-        """A file that was set aside, and its size."""
+        """Return the key's quarantined file and its size."""
         return File(self._aside / key, self.disk), (await self.disk.call((self._aside / key).stat)).st_size
 
     def _move(self, source: Path, target: Path, sign: int) -> None:
@@ -431,7 +474,10 @@ class FilesystemStore:
         self._look_aside()
 
     def _look_aside(self) -> None:
-        """One whose key has a file again was replaced, by another gateway or by an operator."""
+        """Update `damaged` from the quarantine directory.
+
+        A key that has a regular file again is left out: another gateway or an operator has replaced its data.
+        """
         aside = (file.name for file in self._aside.glob("*") if is_key(file.name))
         self.damaged = {key for key in aside if key in self._writing or not self.exists(key)}
 
@@ -440,11 +486,10 @@ class FilesystemStore:
         self.damaged = self.damaged - {key}
 
     async def delete(self, key: str) -> None:
-        """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent, hangs
-        or fails."""
+        """Delete the key's data, if they exist. Raises DataUnavailable if the disk is unmounted, hangs or fails."""
         if self.is_absent:
             raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
-        # A short call first: deletes in other stores wait for this one.
+        # Detect a hanging disk with a short timeout first, because deletes in other stores wait for this one.
         await self.size(key)
         try:
             await self.disk.call(partial(self._remove, key), max_s=self._limits.file_sync_max_s)
@@ -453,7 +498,7 @@ class FilesystemStore:
             raise DataUnavailable(f"data store {self.name} can't delete data now", cause=error) from error
 
     def _remove(self, key: str) -> None:
-        """Counts in its thread, because the caller may have given up."""
+        """Delete the key's files, and update `used_bytes` in this thread, because the caller may have timed out."""
         path = self.path(key)
         is_counted = is_own(key) and key not in self._discarding
         self._remove_aside(key)
@@ -495,7 +540,7 @@ class FilesystemStore:
             os.fsync(probe.fileno())
 
     async def space_kept(self) -> str | None:
-        """None, because deleting a file frees its space."""
+        """Return None, which means that deleted data take no space: deleting a file frees its space at once."""
         return None
 
     async def reachable(self) -> bool:
@@ -514,7 +559,10 @@ class FilesystemStore:
 
 
 async def batches(body: AsyncIterator[bytes], size: Callable[[], int]) -> AsyncIterator[list[bytes]]:
-    """Batches of pieces of about `size()` bytes, without copying: few calls of worker threads, bounded memory."""
+    """Group the pieces of `body` into lists of about `size()` bytes, without copying them.
+
+    Batching reduces the calls to worker threads and keeps memory bounded.
+    """
     held: list[bytes] = []
     total = 0
     async for piece in body:

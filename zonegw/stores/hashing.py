@@ -1,4 +1,4 @@
-"""Digests of image data, computed beside the event loop by a few threads that all transfers share.
+"""Computes digests of image data outside the event loop, in a few threads that all transfers share.
 
 hashlib releases the interpreter's lock, so threads suffice. Their number must not grow with the transfers: the loop
 waits for each thread that starts, and competes with all that run.
@@ -13,13 +13,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 # One core is left to the event loop, but md5 and sha512 of one upload always run side by side.
 _THREADS = ThreadPoolExecutor(max(2, min(16, (os.cpu_count() or 1) - 1)), "digests")
-# So little takes less time than waking a thread.
+# Hashing this many bytes takes less time than waking a thread.
 _IN_LOOP_MAX_BYTES = 16 << 10
 _TURN_BATCHES = 16
 
 
 class Digest:
-    """The digest of one stream. Its batches are taken in their order, in turn with those of other streams."""
+    """The digest of one stream, computed in shared threads. Its batches are hashed in order; streams take turns."""
 
     def __init__(self, algorithm: str) -> None:
         self._hash = hashlib.new(algorithm, usedforsecurity=False)
@@ -27,7 +27,10 @@ class Digest:
         self._waiting: deque[tuple[list[bytes], Future[None]]] = deque()
 
     def add(self, batch: list[bytes]) -> Future[None]:
-        """Queue the next bytes. The caller bounds what is queued by waiting until they are `digested`."""
+        """Submit the next batch for hashing, and return a future that completes when the batch is hashed.
+
+        The caller bounds the queue by awaiting these futures with `digested`.
+        """
         done: Future[None] = Future()
         done.set_running_or_notify_cancel()
         if not self._waiting and sum(map(len, batch)) <= _IN_LOOP_MAX_BYTES:
@@ -41,12 +44,14 @@ class Digest:
         return done
 
     def update(self, batch: list[bytes]) -> None:
-        """Digest in the calling thread."""
+        """Hash the batch in the calling thread."""
         for piece in batch:
             self._hash.update(piece)
 
     def _take_next(self) -> None:
-        """Take a turn of several batches, so that a single stream stays on its core."""
+        """Hash several queued batches, then yield the thread to other streams. Taking several at once keeps a single
+        stream on its CPU core.
+        """
         for _ in range(_TURN_BATCHES):
             batch, done = self._waiting[0]
             self.update(batch)
@@ -63,7 +68,7 @@ class Digest:
 
 
 async def digested(*added: Future[None]) -> None:
-    """Wait for results of `Digest.add`."""
+    """Wait until the given futures from `Digest.add` are complete."""
     for future in added:
         if not future.done():
             await asyncio.wrap_future(future)

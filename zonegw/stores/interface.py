@@ -1,4 +1,4 @@
-"""The interface of data stores: named objects, each written as a whole. Further protocols are their capabilities."""
+"""The interface of data stores, the protocols for their optional capabilities, and the rules for object names."""
 
 import asyncio
 import re
@@ -11,9 +11,9 @@ from uuid import uuid4
 from zonegw.stores.hashing import Digest, digested
 
 KEY_CHARS = frozenset("0123456789abcdef")
-# The names of objects: keys, and those that other services have given.
+# Valid object names: data keys, and names that other services have given.
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}"
-# Those of deduplicated data.
+# The names of manifests and packs, which hold deduplicated data.
 CONTAINER_PATTERN = r"[0-9a-f]{32}\.manifest|[0-9a-f]{48}\.[0-9a-f]\.pack"
 # Zone and name of a store; None is the zone's default store.
 Target = tuple[str, str | None]
@@ -23,7 +23,7 @@ DEFAULT_STORE = "default"
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """Durable data under `key` in the store with this name."""
+    """The result of a durable write: the key, size and digests of the data, and the name of their data store."""
 
     key: str
     size: int
@@ -33,40 +33,45 @@ class Stored:
 
 
 class DataStore(Protocol):
-    """A key is readable only after all of its data are durable. Every call ends within a deadline; if the store does
-    not answer or refuses the gateway, it raises DataUnavailable with the store's name."""
+    """A backend that keeps named objects, each written as a whole.
+
+    A key is readable only after all of its data are durable. Every call ends within a deadline. If the store doesn't
+    respond or denies access, the call raises DataUnavailable with the store's name.
+    """
 
     name: str
     # The type that the Images API shows to administrators.
     kind: str
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        """Store `body`; `size` is what the client announced. After a failure nothing is readable, and after `delete`
-        nothing is left. Raises StorageFull, and errors of `body`."""
+        """Store `body` under `key`; `size` is the size that the client announced.
+
+        After a failure nothing is readable, and `delete` removes any remains. Raises StorageFull, and errors of `body`.
+        """
         ...
 
     def path(self, key: str) -> Path | None:
-        """The file with the data, if this store has files."""
+        """Return the path of the key's file, or None if this store doesn't keep the data as a local file."""
         ...
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        """The data from `start` up to `end`. Raises NotFound before the first piece if the key has no data."""
+        """Stream the bytes from `start` up to `end`. Raises NotFound before the first piece if the key has no data."""
         ...
 
     async def size(self, key: str) -> int | None:
-        """Bytes under the key; None if there are none."""
+        """Return the size of the key's data in bytes, or None if they don't exist."""
         ...
 
     async def delete(self, key: str) -> None:
-        """Delete the data, and the remains of an unfinished write; it is no error if there are none."""
+        """Delete the key's data, and the remains of an unfinished write. Missing data are not an error."""
         ...
 
     async def reachable(self) -> bool:
-        """Whether the store answers."""
+        """Return whether the store responds."""
         ...
 
     async def properties(self) -> dict[str, Any]:
-        """Details for administrators."""
+        """Return the details of the store that administrators see, such as its directory or bucket."""
         ...
 
     async def close(self) -> None: ...
@@ -74,12 +79,12 @@ class DataStore(Protocol):
 
 @runtime_checkable
 class Listing(Protocol):
-    """A store that the audit can read."""
+    """A data store that can list its objects, as the audit requires."""
 
     name: str
 
     def names(self) -> AsyncGenerator[tuple[str, int, float]]:
-        """Name, size and Unix time of the last change of each complete object."""
+        """Yield the name, size and modification time (Unix time) of each complete object."""
         ...
 
 
@@ -92,10 +97,13 @@ class Addressed(Protocol):
 
 @runtime_checkable
 class Identified(Protocol):
-    """A store whose service says which one it is. Others get an object that does (`zonegw.blobs.places`)."""
+    """A data store whose backend reports a unique identity, such as Ceph's cluster ID and pool.
+
+    Other stores are identified by a marker object (`zonegw.blobs.places`).
+    """
 
     async def identity(self) -> str:
-        """The same for all who use these objects, and for nobody else."""
+        """Return a string that identifies the storage: two stores return the same one exactly if they share objects."""
         ...
 
 
@@ -104,49 +112,51 @@ class Checked(Protocol):
     """A data store that can be probed, so that the status shows a fault before an upload meets it."""
 
     name: str
-    # The store sets it when the last answers of the two methods may be outdated, as after a failed transfer.
+    # The store sets this event when the last results of the two methods may be outdated, as after a failed transfer.
     recheck: asyncio.Event
 
     async def check(self) -> None:
-        """Raises the error that an upload would meet, and leaves nothing."""
+        """Test whether the store accepts uploads, and raise the error that an upload would get. Leaves no object."""
         ...
 
     async def space_kept(self) -> str | None:
-        """Why deleted data still take space, and what to do; None if they don't. Raises DataUnavailable."""
+        """Return why deleted data still take space, with the remedy; None if they don't. Raises DataUnavailable."""
         ...
 
 
 @runtime_checkable
 class Maintained(Protocol):
-    """A store with work in the background."""
+    """A data store that needs background maintenance, such as emptying Ceph's trash."""
 
     async def maintain(self) -> None:
-        """Never returns."""
+        """Run the store's background maintenance until cancelled."""
         ...
 
 
 @runtime_checkable
 class GlanceLayout(Protocol):
-    """A store that can read what Glance has written there."""
+    """A data store that can read the objects that Glance has written to the same backend."""
 
     async def glance_names(self, url: str) -> list[str]:
-        """The names that the object at a location of Glance's may have, the best first; none if it is elsewhere."""
+        """Return the candidate object names for a Glance location URL, best first; none if it is in another store."""
         ...
 
     async def foreign_names(self) -> list[str]:
-        """The names of all objects in the places where Glance puts its own, without those that gateways have given."""
+        """List the object names in the directories, containers or pools that Glance uses, without the gateways'
+        keys.
+        """
         ...
 
 
 @runtime_checkable
 class Buffering(Protocol):
-    """A store that holds large parts of an upload until they are sent (`part_memory`)."""
+    """A data store that buffers large parts of an upload in the gateway until they are sent (`part_memory`)."""
 
     holds_parts: bool
 
 
 def mint_key() -> str:
-    """A new random key; it is never reused and reveals nothing about the image."""
+    """Return a new random data key. It is never reused and reveals nothing about the image."""
     return uuid4().hex
 
 
@@ -155,33 +165,42 @@ def is_key(text: str) -> bool:
 
 
 def is_container(name: str) -> bool:
-    """Whether this is the name of a pack or a manifest."""
+    """Return whether `name` is the name of a pack or a manifest."""
     return re.fullmatch(CONTAINER_PATTERN, name) is not None
 
 
 def is_own(name: str) -> bool:
-    """Whether a gateway has given this name."""
+    """Return whether `name` has a form that gateways generate: a data key, a pack name or a manifest name."""
     return is_key(name) or is_container(name)
 
 
 def is_plain(name: str) -> bool:
-    """Whether another service's name can be that of an object, and is not `placed`, nor begins with a key."""
+    """Return whether another service's object name is safe to use in a data store.
+
+    It must be valid, must not begin with a data key, and must not clash with the `..` separator that `placed` adds.
+    """
     return re.fullmatch(NAME_PATTERN, name) is not None and ".." not in f"{name}." and not is_key(name[:32].lower())
 
 
 def placed(name: str, place: str) -> str:
-    """The name for another service's object that lies beside the store's own, as in a further directory."""
+    """Return the object name `NAME..PLACE`, or just `name` if `place` is empty.
+
+    The suffix tells a store where to find another service's object, such as in an additional directory or container.
+    """
     return f"{name}..{place}" if place else name
 
 
 def split_place(name: str) -> tuple[str, str]:
-    """The inverse of `placed`."""
+    """Split an object name of the form `NAME..PLACE` into its two parts. The place is "" if there is no suffix."""
     plain, _, place = name.partition("..")
     return plain, place
 
 
 async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:
-    """The body in pieces of about `size` bytes: few calls of worker threads, bounded memory."""
+    """Yield `body` with small pieces joined to at least `size` bytes, except at the end.
+
+    Larger pieces reduce the calls to worker threads, while memory stays bounded.
+    """
     held = bytearray()
     async for piece in body:
         if not held and len(piece) >= size:
@@ -196,7 +215,10 @@ async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:
 
 
 class Digests:
-    """Size and digests of a stream. A pack or manifest has its own digests, so with such a `name` these stay empty."""
+    """Computes the size, md5 and sha512 of a stream.
+
+    If `name` is that of a pack or manifest, which has its own digests, the reported md5 and sha512 are empty.
+    """
 
     def __init__(self, name: str = "") -> None:
         self.size = 0
@@ -205,7 +227,7 @@ class Digests:
         self._sha512 = Digest("sha512")
 
     async def passing(self, body: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
-        """The body, while its digests are computed in worker threads, because large pieces would block the loop."""
+        """Yield `body` unchanged, while counting and hashing it. Threads hash large pieces, to keep the loop free."""
         async for piece in body:
             self.size += len(piece)
             if self._are_needed:

@@ -1,4 +1,4 @@
-"""Makes the data store for a [[stores]] entry of zonegw.toml."""
+"""Creates the data store for a [[stores]] entry of zonegw.toml."""
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
@@ -9,7 +9,7 @@ from zonegw.stores.swift import SwiftStore
 
 
 def opened(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
-    """Make the store without connecting to it: a remote store may be down when the gateway starts.
+    """Create the configured store without connecting to it: a remote store may be down when the gateway starts.
 
     `user` differs between the gateways that use the store, so that their checks don't disturb each other.
     """

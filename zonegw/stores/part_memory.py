@@ -1,8 +1,8 @@
-"""Room for the parts of uploads, which are kept until their store has confirmed them. All stores share it.
+"""Buffers that hold the parts of uploads until their data store has confirmed them. All stores share the buffers.
 
-A part is in memory if there is some, and otherwise in a file without a name. So slow uploads that have the memory hold
-up no others. Without room on the disk either, it waits. Room is taken for one whole part at a time, and a full part is
-sent without needing more, so uploads can't wait for each other in a circle.
+A part is buffered in memory if possible, and otherwise in an unnamed file, so slow uploads that occupy the memory don't
+block others. If the disk is full too, the part waits. Space is reserved for one whole part at a time, and a full part
+is sent without needing more, so uploads can't deadlock.
 """
 
 import asyncio
@@ -24,16 +24,19 @@ from zonegw.config.limits import GIB, Limits
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull
 from zonegw.stores.sending import PIECE_BYTES
 
-# Parts in files: one project can have 512 of the default size, or one of the largest.
+# The budget for parts in files: one project can have 512 of the default size, or one of the largest.
 FILES_MAX_BYTES = 16 * GIB
 
-# Not the threads of the event loop, where other work would wait for hundreds of uploads.
+# A separate pool: in the event loop's default pool, other work would wait for hundreds of uploads.
 _threads = ThreadPoolExecutor(4, thread_name_prefix="parts")
 _uploader: ContextVar["tuple[PartMemory, str] | None"] = ContextVar("uploader", default=None)
 
 
 class Part:
-    """Data that can be read repeatedly until they are closed. With a `directory` they are in a file there."""
+    """A buffered part of an upload, which can be read repeatedly until it is closed.
+
+    It is kept in a temporary file in `directory`, or in memory if that is None.
+    """
 
     def __init__(self, directory: Path | None, algorithms: tuple[str, ...], release: Callable[[], None]) -> None:
         self.size = 0
@@ -42,7 +45,7 @@ class Part:
         self._release: Callable[[], None] | None = release
         self._pieces: list[bytes] = []
         self._file: IO[bytes] | None = None
-        self._lock = threading.Lock()  # the thread of a cancelled call goes on
+        self._lock = threading.Lock()  # the thread of a cancelled call keeps running
 
     def digest(self, algorithm: str) -> bytes:
         return self._hashes[algorithm].digest()
@@ -80,7 +83,7 @@ class Part:
             return file.read(PIECE_BYTES)
 
     def close(self) -> None:
-        """Give the room back; it can be repeated."""
+        """Discard the data and release their buffer space. Idempotent."""
         release = self._release
         self._release = None
         if release is None:
@@ -104,8 +107,12 @@ class Part:
 
 
 class PartMemory:
-    """At most `s3_memory_max_bytes` of memory, or one part if that is more, and files in `directory`, by default that
-    for temporary files. A caller gets at most half of each. Callers take turns, and the parts of one wait in order."""
+    """Allocates buffer space for the parts of uploads, in memory or else in temporary files.
+
+    It uses at most `s3_memory_max_bytes` of memory, or one part if that is more. Files go to `directory`, by default
+    the system's temporary directory. A caller gets at most half of each budget. Callers take turns, and each caller's
+    parts are served in order.
+    """
 
     def __init__(self, limits: Limits, directory: Path | None = None) -> None:
         self._memory = Shares(max(limits.s3_memory_max_bytes, limits.s3_part_bytes))
@@ -120,8 +127,10 @@ class PartMemory:
     async def reserved(
         self, caller: str, body: AsyncIterator[bytes], size: int | None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """A write to a store in this block takes its parts from here, for `caller`. Yields the body, which can't
-        outgrow its announced `size`."""
+        """Make store writes inside the block allocate their parts from this object, charged to `caller`.
+
+        Yields `body`, which raises BadRequest if it exceeds the announced `size`.
+        """
         before = _uploader.set((self, caller))
         try:
             yield body if size is None else _at_most(body, size)
@@ -129,7 +138,7 @@ class PartMemory:
             _uploader.reset(before)
 
     async def part(self, caller: str, size: int, *algorithms: str) -> Part:
-        """An empty part with room for `size` bytes, once there is some. Raises StorageFull if there can be none."""
+        """Wait for `size` bytes of buffer space, and return an empty part. Raises StorageFull if waiting can't help."""
         turn: asyncio.Future[Shares] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(caller, deque()).append((size, turn))
         self._serve()
@@ -157,7 +166,9 @@ class PartMemory:
                 self._waiting[caller] = queue
 
     def _served(self, caller: str) -> bool:
-        """End the wait of the caller's first part, if that is possible."""
+        """Try to allocate space for the caller's first waiting part. Return whether its wait has ended, which includes
+        failure and cancellation.
+        """
         size, turn = self._waiting[caller][0]
         if turn.cancelled():
             return True
@@ -184,7 +195,10 @@ class PartMemory:
 
 
 async def new_part(default: PartMemory, pieces: AsyncIterator[bytes], size: int, *algorithms: str) -> Part:
-    """A part with the pieces, of at most `size` bytes. Outside of `PartMemory.reserved` its room is from `default`."""
+    """Buffer `pieces`, which total at most `size` bytes, in a new part and return it.
+
+    The space comes from the enclosing `PartMemory.reserved` block, or else from `default`.
+    """
     memory, caller = _uploader.get() or (default, "")
     part = await memory.part(caller, size, *algorithms)
     try:

@@ -9,8 +9,11 @@ from zonegw.errors import DataUnavailable
 async def resumed(
     store: str, read: Callable[[int], AsyncGenerator[bytes]], start: int, end: int, failures_max: int
 ) -> AsyncGenerator[bytes]:
-    """The data from `start` up to `end`; `read(offset)` yields them from an offset on. It may fail `failures_max` times
-    in a row without progress. Failures before the first piece are not retried here, but by the connection."""
+    """Yield the bytes from `start` up to `end`, and resume with `read(offset)` when the stream breaks.
+
+    Raises DataUnavailable after `failures_max` consecutive failures without progress. A failure before the first piece
+    is raised at once, because the connection has already retried it.
+    """
     at = start
     failures = 0
     while at < end:

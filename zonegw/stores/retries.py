@@ -1,4 +1,4 @@
-"""When a failed request to a data store is repeated. The rules are the same for all kinds of stores."""
+"""The retry policy for failed requests to the Swift and S3 data stores."""
 
 import asyncio
 import random
@@ -17,14 +17,14 @@ TRANSIENT = frozenset({408, 429, 498, 500, 502, 503, 504, 529})
 # How long a request is repeated after its first failure. A failed write loses an upload; a read may have other sources.
 WRITE_PATIENCE_S = 180
 READ_PATIENCE_S = 30
-# Attempts at a store that counts as down.
+# After this many consecutive attempts without a response, a read fails, as does a write to a store that is down.
 _UNANSWERED_MAX = 3
 # The longest pause, in units of the first one.
 _DELAY_GROWTH_MAX = 20
 
 
 class Temporary(DataUnavailable):
-    """The store has refused a request that it may accept later, but not before `wait_s` have passed."""
+    """A request to a data store has failed, but a retry after at least `wait_s` seconds may succeed."""
 
     def __init__(self, message: str, *, cause: BaseException | str, wait_s: float = 0) -> None:
         super().__init__(message, cause=cause)
@@ -32,11 +32,15 @@ class Temporary(DataUnavailable):
 
 
 class Unanswered(Temporary):
-    """The connection failed or stalled."""
+    """A request to a data store got no valid response, because the connection failed or stalled."""
 
 
 class Retries:
-    """The retries of one store. Only writes wait for a store that doesn't answer, and only if it has worked lately."""
+    """Retries the requests to one data store, with backoff.
+
+    If the store doesn't respond at all, requests fail after a few attempts. Only writes keep retrying, and only if the
+    store was working before.
+    """
 
     def __init__(
         self,
@@ -57,7 +61,10 @@ class Retries:
         attempts: int | None = None,
         is_repeatable: Callable[[], bool] = lambda: True,
     ) -> T:
-        """The result of `attempt`, which is repeated while it raises Temporary. Raises its last error."""
+        """Return the result of `attempt`, and retry it while it raises Temporary.
+
+        Raises the last error when attempts or time run out, or when `is_repeatable()` is false.
+        """
         first_s = self._limits.store_retry_delay_s
         left = attempts or self._limits.store_attempts_max
         delays = Backoff(first_s, first_s * _DELAY_GROWTH_MAX)

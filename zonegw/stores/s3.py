@@ -34,13 +34,15 @@ PART_MIN_BYTES = 5 * MIB
 PART_MAX_BYTES = 5 * GIB
 # Names in one page of a list: S3 returns no more.
 PAGE_NAMES = 1000
-# Of each request of a check, so that the status soon has the reason of a failure.
+# Attempts for each request of a health check: few, so that the status soon shows the reason for a failure.
 CHECK_ATTEMPTS = 2
 
 
 def part_bytes(limits: Limits, index: int, size: int | None) -> int:
-    """Size of the part with this index, from 0, of an image of `size` bytes. If that is unknown, parts double after
-    each tenth of their number, so that the defaults reach 12 TiB."""
+    """Return the size of part `index` (from 0) in the multipart upload of an image of `size` bytes.
+
+    If the size is unknown, parts double after each tenth of `s3_parts_max`, so that the defaults reach 12 TiB.
+    """
     least = max(limits.s3_part_bytes, PART_MIN_BYTES)
     if size is None:
         return min(least << (index // max(1, limits.s3_parts_max // 10)), PART_MAX_BYTES)
@@ -48,14 +50,17 @@ def part_bytes(limits: Limits, index: int, size: int | None) -> int:
 
 
 class S3Store:
-    """Objects named by their keys. `user` tells this gateway from the others that use the bucket."""
+    """A data store that keeps each object under its key in an S3 bucket.
+
+    `user` identifies this gateway, so that gateways that share the bucket use different probe objects.
+    """
 
     kind = "s3"
     holds_parts = True
 
     def __init__(self, config: S3Config, limits: Limits, user: str = "") -> None:
         self.name = config.name
-        # The same after a restart, so that a check removes what an interrupted one has left.
+        # The probe object keeps its name across restarts, so that a check cleans up after an interrupted one.
         self._probe = f"{PROBE}-{hashlib.sha256(repr((user, config.name)).encode()).hexdigest()[:16]}"
         self._config = config
         self._limits = limits
@@ -96,14 +101,17 @@ class S3Store:
         return BodyTooLarge(f"store {self.name} takes no image of this size (limits.s3_part_bytes, s3_parts_max)")
 
     async def _begin(self, key: str, attempts: int | None = None) -> tuple[str, str]:
-        """The ID of a new upload, and the key as the server has understood it."""
+        """Start a multipart upload. Return its ID, and the object key as the server has interpreted it."""
         begun = await self._s3.xml(Request("POST", key, params={"uploads": ""}), "InitiateMultipartUpload", attempts)
         if not (upload := begun.findtext("{*}UploadId")):
             raise DataUnavailable(f"store {self.name} returned no ID for an upload")
         return upload, begun.findtext("{*}Key") or key
 
     async def _put_parts(self, key: str, upload: str, part: Part, pieces: Pieces, size: int | None) -> list[str]:
-        """Send `part` and all further ones, while the next is received; returns their ETags."""
+        """Upload `part` and then the rest of `pieces` as further parts, and return their ETags.
+
+        The next part is received while earlier parts are being sent.
+        """
         places = asyncio.Semaphore(self._limits.s3_parts_at_once_max)
         tasks: list[asyncio.Task[str]] = []
 
@@ -144,7 +152,7 @@ class S3Store:
         try:
             await self._s3.xml(request, "CompleteMultipartUpload", attempts)
         except DataUnavailable as error:
-            # A repeated request finds no upload if only the answer to the first one was lost.
+            # If only the first response was lost, the retry finds no upload, but the object is complete.
             if isinstance(error, Temporary) or await self.size(key) != size:
                 raise
 
@@ -169,8 +177,10 @@ class S3Store:
         return [name async for name, _, _ in self.names() if is_plain(name)]
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
-        """Name, size and Unix time of every complete object in the bucket. For an object of several parts that may be
-        the time when its upload began. Raises DataUnavailable."""
+        """Yield name, size and Unix time of each complete object whose name starts with `prefix`.
+
+        For a multipart object, the time may be the start of its upload. Raises DataUnavailable.
+        """
         params = {"list-type": "2", "encoding-type": "url", "max-keys": str(PAGE_NAMES)}
         params |= {"prefix": prefix} if prefix else {}
         while True:
@@ -207,19 +217,21 @@ class S3Store:
         return True
 
     async def check(self) -> None:
-        """Raises the error that an upload, a download or a delete would meet: it sends each of their requests, for a
-        tiny object. It deletes first, so that nothing piles up in a bucket that refuses deletes."""
+        """Upload, download and delete a tiny probe object, and raise the error that real requests would get.
+
+        It starts with a delete, so that nothing piles up in a bucket that refuses deletes.
+        """
         key = self._probe
         attempts = CHECK_ATTEMPTS
         await self.delete(key, attempts)
         await self.size(key)
         upload, understood = await self._begin(key, attempts)
-        if understood.lstrip("/") != key:  # no list of this gateway would find its objects, nor this upload
+        if understood.lstrip("/") != key:  # listings would find neither this gateway's objects nor this upload
             await self._s3.document(Request("DELETE", key, params={"uploadId": upload}), attempts)
             cause = f"S3 takes {key} for {understood!r:.200}: `endpoint` has the bucket, but `virtual_hosted` is false"
             raise DataUnavailable(f"store {self.name} can't list its objects", cause=cause)
         with Part(None, ("md5", "sha256"), lambda: None) as part:
-            # This order, since Swift keeps the parts of an object that a plain one replaces.
+            # The plain upload comes first, because Swift keeps the parts of an object that a plain upload replaces.
             await part.add(b"?")
             await self._put(key, part, {}, attempts)
             await part.add(b"?")  # with the same size, a refused completion would pass for a repeated one

@@ -32,12 +32,12 @@ _AGAIN = re.compile(
     r"|BadDigest|XAmzContentSHA256Mismatch)</Code>"
 )
 
-# Its debug lines have the signature, with which a reader of the log could repeat the request.
+# botocore's debug lines contain the signature, with which a reader of the log could replay the request.
 logging.getLogger("botocore").setLevel(logging.INFO)
 
 
 class S3Connection(Connection):
-    """The connection of one store to its bucket. A request with a `body` needs the header SHA256."""
+    """The HTTP client of one store for its S3 bucket. A request with a `body` must set `x-amz-content-sha256`."""
 
     def __init__(self, config: S3Config, limits: Limits) -> None:
         tls = trusting(config.ca_file)
@@ -49,7 +49,10 @@ class S3Connection(Connection):
         self.has_seen_marker = False
 
     async def xml(self, request: Request, root: str, attempts: int | None = None) -> ElementTree.Element:
-        """The response, whose outer element must begin with `root`. It is empty for a status in `also`."""
+        """Send the request, and return the parsed XML response, whose root tag must start with `root`.
+
+        For a status in `request.also`, return an empty element.
+        """
         text = (await self.document(request, attempts)).strip()
         with self.translated():
             found = ElementTree.fromstring(text) if text or not request.also else ElementTree.Element(root)
@@ -76,7 +79,9 @@ class S3Connection(Connection):
         return answer
 
     def _is_failure(self, body: bytes) -> bool:
-        """S3 sends the status 200 before it joins the parts of an upload."""
+        """Return whether the body is an XML error. S3 sends status 200 before it joins an upload's parts, which may
+        fail.
+        """
         return re.match(rb"\s*+(?:<\?[^>]*+>\s*+)?<Error[ >]", body) is not None
 
     def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
@@ -93,7 +98,7 @@ class S3Connection(Connection):
 
 
 def _permission(method: str, query: Mapping[str, str]) -> str:
-    """The action that a bucket's policy must allow for a request of a store."""
+    """Return the S3 actions that the bucket's policy must allow for a request with this method and query."""
     if method == "DELETE":
         return "s3:AbortMultipartUpload" if "uploadId" in query else "s3:DeleteObject"
     if method == "GET" and query:
@@ -111,7 +116,7 @@ def signed(
     sha256: str = NOTHING,
     headers: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """The headers of a request whose body has this digest, with botocore's signature of all of them.
+    """Return the request's headers with a version 4 signature that covers them. `sha256` is the body's digest.
 
     Amazon S3 and Ceph refuse a request whose `Content-MD5` or `Content-Type` is not signed.
     """

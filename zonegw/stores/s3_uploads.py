@@ -14,7 +14,7 @@ class UnfinishedUploads:
         self._s3 = connection
 
     async def abort(self, key: str, attempts: int | None = None) -> None:
-        """Abort the uploads of a key. Raises DataUnavailable."""
+        """Abort all unfinished multipart uploads of `key`. Raises DataUnavailable."""
         also = tuple(NONE_THERE)
         listing = Request("GET", "", params={"prefix": key, "uploads": ""}, also=also)
         for row in (await self._s3.xml(listing, "ListMultipartUploads", attempts)).iterfind("{*}Upload"):

@@ -12,7 +12,10 @@ _UNKNOWN = (400, 403, 404, 405, 501)
 
 
 async def why_kept(s3: S3Connection, bucket: str) -> str | None:
-    """Why deletes free no space, and what to do. Raises DataUnavailable."""
+    """Return why versioning or object lock keeps the bucket's deleted data, with the remedy; None if neither does.
+
+    Raises DataUnavailable.
+    """
 
     async def asked(name: str, root: str) -> Element:
         return await s3.xml(Request("GET", "", params={name: ""}, also=_UNKNOWN), root, attempts=2)
@@ -20,11 +23,11 @@ async def why_kept(s3: S3Connection, bucket: str) -> str | None:
     async def setting(name: str, root: str) -> Element:
         try:
             return await asked(name, root)
-        except DataUnavailable:  # it must not hide the versioning
+        except DataUnavailable:  # a failure here must not hide that versioning is on
             return Element(root)
 
     state = (await asked("versioning", "Versioning")).findtext("{*}Status")
-    if not (state or s3.has_seen_marker):  # the store's check deletes an object, so that needs no further permission
+    if not (state or s3.has_seen_marker):  # the health check's delete reveals versioning without extra permissions
         return None
     reasons = []
     if not any(map(_expires_all, (await setting("lifecycle", "Lifecycle")).iterfind("{*}Rule"))):
@@ -42,7 +45,10 @@ async def why_kept(s3: S3Connection, bucket: str) -> str | None:
 
 
 def _expires_all(rule: Element) -> bool:
-    """Whether a lifecycle rule removes every old version. A deleted object has just one."""
+    """Return whether a lifecycle rule expires every noncurrent version in the bucket.
+
+    A rule that keeps the newest versions doesn't count, because a deleted object has only one.
+    """
     limits = ("{*}Prefix", "{*}Filter//*", "{*}NoncurrentVersionExpiration/{*}NewerNoncurrentVersions")
     return (
         rule.findtext("{*}Status") == "Enabled"

@@ -1,4 +1,4 @@
-"""Secrets of data stores, each in a file."""
+"""Reads the passwords and secret keys of data stores from files."""
 
 from pathlib import Path
 
@@ -7,7 +7,10 @@ from zonegw.errors import ConfigError, DataUnavailable
 
 
 def secret(path: Path | None) -> str:
-    """The secret in the file. It is read at each call, so a change needs no restart. Raises DataUnavailable."""
+    """Read the secret from the file, or return "" without a path. Raises DataUnavailable.
+
+    The file is read on each call, so a change needs no restart.
+    """
     if path is None:
         return ""
     try:

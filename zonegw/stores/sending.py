@@ -1,4 +1,4 @@
-"""Bodies of requests to data stores. Sending one may take any time, as long as the store accepts bytes."""
+"""Streams request bodies to data stores. There is no overall timeout, as long as the store keeps accepting bytes."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
@@ -15,8 +15,11 @@ PIECE_BYTES = 128 << 10
 
 
 class Body:
-    """Data that are being sent; an iterator can be sent only once. The store may stall for `idle_s`, and take `end_s`
-    for its answer. `problem` is the error that ended the data on this side."""
+    """The streamed body of a request to a data store. If `pieces` is an iterator, it can be sent only once.
+
+    The store may stall for `idle_s` while it receives the body, and take `end_s` to respond. `problem` holds the error
+    that `pieces` raised, if any.
+    """
 
     def __init__(self, pieces: AsyncIterable[bytes], idle_s: float, end_s: float) -> None:
         self._pieces = pieces
@@ -30,11 +33,14 @@ class Body:
 
     @property
     def is_spent(self) -> bool:
-        """Whether it can't be sent again."""
+        """Whether the body can't be sent again, because its one-time iterator has been started."""
         return self.begun and isinstance(self._pieces, AsyncIterator)
 
     async def send(self, http: aiohttp.ClientSession, *request: Any, **options: Any) -> aiohttp.ClientResponse:
-        """The answer to a request with this body. Raises `problem`, TimeoutError, and errors of aiohttp."""
+        """Send a request with this body, and return the response.
+
+        Raises the error of the body's source, TimeoutError, and errors of aiohttp.
+        """
         payload = _Payload(self)
         try:
             async with asyncio.timeout(self.idle_s) as self.watch:
@@ -47,7 +53,10 @@ class Body:
             self.watch = None
 
     async def sent(self) -> AsyncIterator[bytes]:
-        """The pieces. Their source has a time limit of its own."""
+        """Yield the pieces to send, then start the timeout for the response.
+
+        The request's timeout is suspended meanwhile, because the source of the pieces has its own.
+        """
         self.begun, pieces = True, aiter(self._pieces)
         if self.watch is not None:
             self.watch.reschedule(None)
@@ -72,7 +81,10 @@ class Body:
 
 
 class _Payload(aiohttp.Payload):
-    """Measures progress by what the other end acknowledges: full buffers hide it for minutes on a slow link."""
+    """An aiohttp payload that sends a `Body`, and times out if the store stops accepting bytes.
+
+    It measures progress by what the store acknowledges, because full buffers hide progress for minutes on a slow link.
+    """
 
     def __init__(self, body: Body) -> None:
         super().__init__(None)
@@ -80,7 +92,7 @@ class _Payload(aiohttp.Payload):
 
     @property
     def consumed(self) -> bool:
-        """Keeps aiohttp from repeating the request by itself."""
+        """Whether sending has started. True keeps aiohttp from retrying the request by itself."""
         return self._body.begun
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
@@ -98,7 +110,7 @@ class _Payload(aiohttp.Payload):
 
 
 async def with_pauses(body: AsyncIterator[bytes], pause_s: float) -> AsyncGenerator[bytes]:
-    """The body, with an empty piece wherever it pauses for `pause_s`."""
+    """Yield the pieces of `body`, and insert an empty piece whenever the next one takes longer than `pause_s`."""
     while True:
         coming = asyncio.ensure_future(anext(body, None))
         try:
@@ -115,7 +127,7 @@ async def with_pauses(body: AsyncIterator[bytes], pause_s: float) -> AsyncGenera
 
 
 class Pieces:
-    """A stream that is read in parts of a given size. Its total size must be the announced one."""
+    """Splits a stream into parts of given sizes, and checks its total size against the announced `size`, if any."""
 
     def __init__(self, body: AsyncIterator[bytes], size: int | None) -> None:
         self._body = body
@@ -128,8 +140,11 @@ class Pieces:
         return most if self._size is None else min(most, self._size - self._taken)
 
     async def next(self, size: int, *, until_pause: bool = False) -> AsyncGenerator[bytes]:
-        """The next `size` bytes, the rest of the stream, or the bytes `until_pause`. Raises BadRequest before the end
-        of the part if the total size differs from the announced one, so that the store discards the part."""
+        """Yield the next `size` bytes, or fewer if the stream ends. With `until_pause`, also stop at an empty piece.
+
+        If the total size differs from the announced one, raises BadRequest before the part ends, so that the store
+        discards the part.
+        """
         wanted = size
         while wanted and await self.more(or_pause=until_pause):
             if not self._held:
@@ -139,13 +154,16 @@ class Pieces:
             wanted -= len(piece)
             self._taken += len(piece)
             if self._taken == self._size:
-                await self.more()  # the source may find its data wrong, before the store has the whole part
+                await self.more()  # let the source raise a verification error before the store has the whole part
             yield piece
         if wanted:
             await self.check_end()
 
     async def more(self, *, or_pause: bool = False) -> bool:
-        """Whether the stream has more data."""
+        """Read ahead, and return whether the stream has more data. With `or_pause`, an empty piece counts as data.
+
+        Raises BadRequest if the stream exceeds its announced size.
+        """
         while not self._held:
             piece = await anext(self._body, None)
             if piece is None:
@@ -158,7 +176,7 @@ class Pieces:
         return True
 
     async def check_end(self) -> None:
-        """Raises BadRequest unless the stream ends here with the announced size."""
+        """Check that the stream ends here with its announced size, if it has one. Raises BadRequest otherwise."""
         await self.more()
         if self._size not in (None, self._taken):
             raise BadRequest(

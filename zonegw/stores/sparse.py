@@ -8,15 +8,19 @@ from operator import itemgetter
 # Smaller holes would fragment the file, and take more calls than they save.
 BLOCK_BYTES = 64 << 10
 _ZEROS = memoryview(bytes(BLOCK_BYTES))
-# What one call of writev takes.
+# The maximum number of buffers in one call of writev.
 _BUFFERS_MAX = 1024
-# Guests' file systems allocate pages. Fewer zeros than a gap are not worth a further request.
+# Zeros are detected by page, because guest file systems allocate pages. Skipping a shorter gap than the minimum is not
+# worth an extra request.
 _PAGE = bytes(4096)
 _GAP_MIN_BYTES = 16 << 10
 
 
 def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
-    """Start and end within `piece` of the parts outside of which it is zeros. It lies at `offset` of its image."""
+    """Return the (start, end) ranges of `piece` that must be written; everything outside them is zeros.
+
+    `offset` is the position of `piece` in its image, and aligns the ranges to pages.
+    """
     runs: list[tuple[int, int]] = []
     start = 0
     size = len(piece)
@@ -25,7 +29,7 @@ def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
         if not piece.startswith(_PAGE[: end - start], start):
             if runs and start - runs[-1][1] < _GAP_MIN_BYTES:
                 start = runs.pop()[0]
-            # No gap fits before a page with data that is so near.
+            # Skip ahead: if a page this close holds data, no gap of the minimum size fits before it.
             while end + _GAP_MIN_BYTES <= size and not piece.endswith(_PAGE, 0, end + _GAP_MIN_BYTES):
                 end += _GAP_MIN_BYTES
             runs.append((start, end))
@@ -36,7 +40,9 @@ def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
 
 
 def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:
-    """Append to a file whose position is its end. Raises OSError."""
+    """Append `pieces` to a file, with holes for blocks of zeros. The file position must be at the end. Raises
+    OSError.
+    """
     end = os.lseek(handle, 0, os.SEEK_CUR)
     is_hole = False
     for is_hole, run in groupby(_blocks(pieces, end), itemgetter(0)):
@@ -52,7 +58,7 @@ def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:
 
 
 def _blocks(pieces: Iterable[bytes], offset: int) -> Iterator[tuple[bool, memoryview]]:
-    """The pieces, cut where the file's blocks end, and whether each part is zeros."""
+    """Split `pieces` at the file's block boundaries, and yield (is all zeros, bytes) for each part."""
     for piece in pieces:
         view = memoryview(piece)
         start = 0

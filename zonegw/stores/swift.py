@@ -28,10 +28,11 @@ from zonegw.stores.swift_connection import SwiftConnection
 
 # Swift's default bound for an object.
 SEGMENT_MAX_BYTES = 5 * GIB
-# An object or segment up to this size is kept until Swift has confirmed it. Larger ones are streamed, and so can be
+# An object or segment up to this size is buffered until Swift has confirmed it. Larger ones are streamed, and so can be
 # retried only before their first byte.
 KEPT_MAX_BYTES = 256 * MIB
-# Swift gives a request up after its `client_timeout`, 60 s by default. So a segment of unknown size ends at a pause.
+# Swift aborts an idle request after its `client_timeout`, 60 s by default. A streamed segment of unknown size therefore
+# ends when the client pauses for this long.
 PAUSE_S = 20
 # Names in one page of a list.
 PAGE_NAMES = 1000
@@ -47,7 +48,7 @@ class _Listed(msgspec.Struct):
 
 
 class SwiftStore:
-    """Objects named by their keys."""
+    """A data store that keeps each object under its key in a Swift container."""
 
     kind = "swift"
     holds_parts = True
@@ -65,18 +66,24 @@ class SwiftStore:
         return None
 
     def _place(self, key: str) -> tuple[str, str]:
-        """Container and object."""
+        """Return the Swift container and the object name under which `key` is stored."""
         name, suffix = split_place(key)
         return (f"{self._container}_{suffix}", name) if suffix else (self._container, key)
 
     async def glance_names(self, url: str) -> list[str]:
-        """Glance may add the beginning of the name to that of the container. Its URL does not tell the account."""
+        """Return the object name for Glance's `swift://` location as a list; empty if it names another container.
+
+        Glance may append the first characters of the object's name to the container's name. The URL doesn't name the
+        account.
+        """
         found = re.fullmatch(rf"swift(?:\+\w+)?://.+/{re.escape(self._container)}(?:_([0-9a-f-]+))?/([^/]+)", url)
         suffix, name = found.groups("") if found else ("", "")
         return [placed(name, suffix)] if is_plain(name) and name.lower().startswith(suffix) else []
 
     async def foreign_names(self) -> list[str]:
-        """Also those in the containers with a suffix, if the account may be listed."""
+        """List other services' objects in the container and, if the account can be listed, in Glance's additional
+        containers `CONTAINER_SUFFIX`.
+        """
         containers = [self._container]
         with suppress(DataUnavailable):
             found = await self._all_listed("", f"{self._container}_")
@@ -117,7 +124,7 @@ class SwiftStore:
     async def _put(
         self, container: str, name: str, pieces: Pieces, most: int, until_pause: bool = False
     ) -> dict[str, Any]:
-        """Write up to `most` bytes as one object; returns its entry for a manifest."""
+        """Write up to `most` bytes of `pieces` as one object, and return its entry for a large object's manifest."""
         size = pieces.left(most)
         waits = (self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         if size <= KEPT_MAX_BYTES:
@@ -140,7 +147,7 @@ class SwiftStore:
         return {"path": f"/{container}/{name}", "etag": md5, "size_bytes": size}
 
     async def _put_segments(self, key: str, pieces: Pieces, segment_bytes: int) -> None:
-        """Write all segments, then the manifest."""
+        """Write `pieces` as a static large object: first the segments, then their manifest."""
         rows: list[dict[str, Any]] = []
         while await pieces.more():
             if len(rows) >= self._limits.swift_segments_max:
@@ -167,8 +174,10 @@ class SwiftStore:
         attempts: int | None = None,
         **more: Any,
     ) -> str | None:
-        """Write an object; returns its ETag, or None for a status in `also`. The container is made only if it is
-        missing: a user who has it by an ACL may not do that."""
+        """Write an object, and return its ETag, or None if the response status is in `also`.
+
+        The container is created only if it is missing, because a user with access through an ACL may not create it.
+        """
         put = partial(self._swift.ask, "PUT", attempts=attempts)
         for _ in range(2):
             async with put(f"{container}/{name}", headers=headers, body=body, also=(404, *also), **more) as answer:
@@ -189,8 +198,10 @@ class SwiftStore:
         return self._swift.read("/".join(self._place(key)), start, end)
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
-        """Name, size and Unix time of every complete object in the container. Swift's lists lag: ask `size` before an
-        object counts as missing or damaged. Raises DataUnavailable."""
+        """Yield name, size and Unix time of each complete object whose name starts with `prefix`.
+
+        Swift's listings lag, so call `size` before treating an object as missing or corrupt. Raises DataUnavailable.
+        """
         marker = ""
         while rows := await self._listed(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
             if rows[-1].name <= marker:
@@ -212,7 +223,10 @@ class SwiftStore:
     # Removal.
 
     async def delete(self, key: str) -> None:
-        """Delete the object first: without a manifest its segments are unreadable, but still found by the key."""
+        """Delete the object, and then its segments.
+
+        In this order, an interruption leaves nothing readable, and a retry still finds the segments by the key.
+        """
         container, name = self._place(key)
         await self._remove(f"{container}/{name}")
         await self._remove_segments(self._segments, f"{key}/", 8, range(self._limits.swift_segments_max))
@@ -220,8 +234,11 @@ class SwiftStore:
             await self._remove_segments(container, f"{name}-", 5, range(1, _GLANCE_SEGMENTS_MAX + 1))
 
     async def _remove_segments(self, container: str, prefix: str, digits: int, numbers: range) -> None:
-        """Swift's lists lag, and may lack any segment. But segments are numbered without gaps, and stay so if this is
-        interrupted, because the last one is deleted first."""
+        """Delete the segments whose names are `prefix` plus a number of `digits` digits.
+
+        Swift's listings lag and may lack any segment, so this also probes for further numbers. Segments are numbered
+        without gaps, and deleting the last one first keeps them so after an interruption.
+        """
         # Other names are left out, or a wrong list would get other images' data deleted.
         is_segment = re.compile(rf"{re.escape(prefix)}[0-9]{{{digits}}}").fullmatch
         listed = {
@@ -243,8 +260,10 @@ class SwiftStore:
     # State.
 
     async def check(self) -> None:
-        """Raises the error that an upload would meet. It writes with a wrong ETag, which is the last thing that Swift
-        checks, and leaves no object."""
+        """Test whether both containers can be written and listed, and raise the error that an upload would get.
+
+        The test writes with a wrong ETag, which Swift checks last, so it leaves no object.
+        """
         for container in (self._container, self._segments):
             if await self._create(container, PROBE, _OCTETS | {"ETag": "0" * 32}, also=(422,), attempts=2) is not None:
                 await self._remove(f"{container}/{PROBE}")
@@ -278,7 +297,7 @@ class SwiftStore:
 
 
 def _versioning(headers: Mapping[str, str]) -> str | None:
-    """What a container with these headers keeps, and what to do."""
+    """Describe which data a container's versioning keeps, with the remedy; None if `headers` show no versioning."""
     for header, kept in (("X-History-Location", "deleted"), ("X-Versions-Location", "overwritten")):
         if archive := headers.get(header):
             return f"moves {kept} data to {archive:.256}: remove its header {header}, then delete them there"

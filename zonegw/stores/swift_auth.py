@@ -29,7 +29,10 @@ class Access:
 
 
 class Login(Protocol):
-    """Raises DataUnavailable, PermissionError for refused credentials, and errors of aiohttp."""
+    """A way to log in to Swift, which returns the account's URL and a token.
+
+    A call raises DataUnavailable, PermissionError for refused credentials, and errors of aiohttp.
+    """
 
     async def __call__(self, http: aiohttp.ClientSession) -> Access: ...
 
@@ -40,7 +43,7 @@ def login_of(config: SwiftConfig) -> Login:
 
 
 class Public:
-    """An account with public containers."""
+    """The login for an account with public containers: it returns the configured URL without a token."""
 
     def __init__(self, config: SwiftConfig) -> None:
         self._access = Access(config.url)
@@ -50,7 +53,7 @@ class Public:
 
 
 class V1:
-    """A GET request with user and key."""
+    """Swift's v1 login (TempAuth): a GET request with the user and key in headers."""
 
     def __init__(self, config: SwiftConfig) -> None:
         self._config = config
@@ -69,7 +72,7 @@ class V1:
 
 
 class V3:
-    """A project token of Keystone, and the account's URL from its service catalogue."""
+    """The Keystone v3 login: it gets a project token and, unless configured, the account's URL from the catalogue."""
 
     def __init__(self, config: SwiftConfig) -> None:
         self._config = config
@@ -84,7 +87,10 @@ class V3:
         return Access(config.url or self.endpoint(document), token, _left_s(document.get("expires_at")))
 
     def endpoint(self, token: dict[str, Any]) -> str:
-        """The object store's URL of this region and interface. Raises DataUnavailable."""
+        """Return Swift's URL for the configured region and interface from the token's catalogue.
+
+        Raises DataUnavailable if there is none.
+        """
         config = self._config
         for service in token.get("catalog", ()):
             for row in service["endpoints"] if service["type"] == "object-store" else ():

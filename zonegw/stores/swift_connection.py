@@ -1,4 +1,4 @@
-"""Requests to one Swift account, with its login.
+"""Sends authenticated requests to one Swift account.
 
 A body is sent after Swift's `100 Continue`, which follows its checks of token, container, quota and rate. So these
 refusals can be retried even with a stream.
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class SwiftConnection(Connection):
-    """The connection of one store to its account."""
+    """The HTTP client of one store for its Swift account. It logs in, and renews the token as needed."""
 
     def __init__(self, config: SwiftConfig, limits: Limits) -> None:
         super().__init__(config.name, limits, trusting(config.ca_file))
@@ -32,7 +32,7 @@ class SwiftConnection(Connection):
         self._complained = False
 
     async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
-        """One attempt, and a second one with a new token if the current one was refused."""
+        """Send the request with a token. If Swift refuses a cached token, log in again and resend once, if possible."""
         before = self._access
         answer = await self._once(request)
         if answer.status != 401 or before is None:
@@ -50,10 +50,13 @@ class SwiftConnection(Connection):
         return await self._send(request, str(URL(access.url)), token, expect100=request.body is not None)
 
     def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
-        """The transaction ID helps to find the request in Swift's logs."""
+        """Return the HTTP status to treat an error response as, and a description for operators.
+
+        The description includes the transaction ID, which identifies the request in Swift's logs.
+        """
         answered = f"{answer.status} {text}".strip()
         transaction = answer.headers.get("X-Trans-Id", "unknown")
-        status = 503 if answer.status == 422 else answer.status  # the data were damaged on their way
+        status = 503 if answer.status == 422 else answer.status  # 422: the data were corrupted in transit, so retry
         return status, f"Swift answered {answered} (transaction {transaction})"
 
     # Logging in.

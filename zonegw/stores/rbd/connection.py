@@ -1,7 +1,8 @@
-"""Calls to one store's pool, in threads of that store and within deadlines.
+"""Runs the blocking calls to a store's Ceph pool in that store's threads, with deadlines.
 
-A call of librbd makes many requests, each with its own timeout. So callers wait as they do for a disk that may hang,
-and Ceph's timeouts, a little later, only free the threads. A call that was given up may still take effect.
+One librbd call makes many requests, each with its own timeout. Callers therefore have their own deadline, as with a
+disk that may hang; Ceph's slightly longer timeouts only free the threads. A call that has timed out may still take
+effect.
 """
 
 import asyncio
@@ -23,7 +24,10 @@ T = TypeVar("T")
 
 
 class Connection:
-    """Connects when it is first needed. Calls raise NotFound, StorageFull or DataUnavailable."""
+    """The asynchronous connection of one store to its Ceph pool, opened on first use.
+
+    Failed calls raise NotFound, StorageFull or DataUnavailable.
+    """
 
     def __init__(self, config: RbdConfig, limits: Limits) -> None:
         try:
@@ -34,14 +38,14 @@ class Connection:
         self._config = config
         self._limits = limits
         self._threads = threads = Disk(f"store {config.name}", limits, medium="Ceph cluster")
-        # So that uploads, downloads, probes and long removals don't wait for each other.
+        # Separate threads, so that uploads, downloads, probes and long removals don't wait for each other.
         self.writes = threads.syncs
         self.probes = threads.lane()
         self.purges = threads.lane()
         self._connects = threads.lane()
         self._closes = threads.writes
         self._connected: Call[Pool] | None = None
-        # Known from the first connection on.
+        # The ID of the Ceph cluster; None until the first connection.
         self.fsid: str | None = None
         # Set whenever a call fails.
         self.failed = asyncio.Event()
@@ -49,7 +53,7 @@ class Connection:
         self.denying: set[str] = set()
 
     async def pool(self) -> Pool:
-        """All callers share one attempt to connect."""
+        """Return the connected pool, and connect first if necessary. Concurrent callers share one attempt."""
         call = self._connected
         limits = self._limits
         if call is None or (call.done() and call.exception()):
@@ -64,7 +68,9 @@ class Connection:
         return pool
 
     def start(self, users: Users, work: Callable[[], T], lane: Lane | None = None, max_s: float = 0) -> Call[T]:
-        """Queue a call that uses a handle."""
+        """Queue `work` for a thread. While it runs, it holds a reference in `users`, which keeps its Ceph handle
+        open.
+        """
 
         def using() -> T:
             with users:
@@ -92,7 +98,7 @@ class Connection:
 
     @asynccontextmanager
     async def image(self, name: str, snapshot: str | None = None) -> AsyncIterator[Image]:
-        """While it is open, it is not purged."""
+        """Open an RBD image or its snapshot for the duration of the block. An open image is not purged."""
         image = Image(await self.pool(), name, snapshot)
         try:
             await self.use(image, image.open)
@@ -141,7 +147,10 @@ class Connection:
         return DataUnavailable(f"store {config.name} {what}", cause=cause)
 
     def disconnect(self) -> Call[None]:
-        """The next call reads the configuration and the keyring again. Open images keep the old connection."""
+        """Close the connection in the background, so that the next call rereads the configuration and the keyring.
+
+        Open images keep the old connection until they are closed.
+        """
         call = self._connected
         self._connected = None
 

@@ -12,21 +12,25 @@ from zonegw.stores.rbd.pool import Pool
 from zonegw.stores.sparse import data_runs
 
 SNAPSHOT = "snap"
-# Images that a gateway has written have their own name under this key. Clones and copies inherit it, but not the name.
+# The metadata key in which a gateway records the name of an image that it writes. Clones and copies inherit the value,
+# but have another name.
 _MARK = b"zonegw.name"
 # Values of librbd: an image's state of mirroring, and the namespace of snapshots that only wait for their clones.
 _MIRROR_DISABLED = 2
 _TRASHED = 2
 # A read-only handle is cheaper, but does not keep others from removing the image.
 Opener = Literal["rbd_open", "rbd_open_read_only", "rbd_open_by_id"]
-# Bytes that are yet to be filled: this saves a copy of all that is read.
+# Allocates an uninitialized `bytes` object for librbd to fill, which saves a copy on every read.
 _new_bytes = ctypes.PYFUNCTYPE(ctypes.py_object, c_void_p, ctypes.c_ssize_t)(
     ("PyBytes_FromStringAndSize", ctypes.pythonapi)
 )
 
 
 class Image:
-    """Callers are within `users`, from `open` on. `users.end()` closes it."""
+    """A handle to one RBD image or its snapshot.
+
+    Threads that share it must make each call, including `open`, inside `with image.users`. `users.end()` closes it.
+    """
 
     def __init__(self, pool: Pool, name: str, snapshot: str | None = None) -> None:
         self._pool = pool
@@ -39,7 +43,7 @@ class Image:
         self.users = Users(self._close)
 
     def open(self, opener: Opener = "rbd_open") -> None:
-        """Raises FileNotFoundError without the image or the snapshot."""
+        """Open the image with the given librbd function. Raises FileNotFoundError if image or snapshot is missing."""
         lib = library()
         self._opened.enter_context(self._pool.users)
         getattr(lib, opener)(self._pool.handle, self._name.encode(), byref(self._handle), self._snapshot)
@@ -64,13 +68,14 @@ class Image:
         return int(timespec[0])
 
     def is_marked(self) -> bool:
+        """Return whether the image's metadata show that a gateway created it (`mark`)."""
         value = create_string_buffer(256)
         with ignoring(errno.ENOENT, errno.ERANGE):
             library().rbd_metadata_get(self._handle, _MARK, value, byref(c_size_t(len(value))))
         return value.value == self._name.encode()
 
     def is_replica(self) -> bool:
-        """Whether rbd-mirror keeps it as the copy of an image in another cluster."""
+        """Return whether rbd-mirror maintains this image as the replica of an image in another cluster."""
         library().rbd_mirror_image_get_info(self._handle, byref(info := MirrorInfo()), ctypes.sizeof(info))
         library().rbd_mirror_image_get_info_cleanup(byref(info))
         return info.state != _MIRROR_DISABLED and not info.is_primary
@@ -80,7 +85,7 @@ class Image:
             return len(rows) > 1
 
     def has_snapshots(self) -> bool:
-        """Other than removed ones that clones still need."""
+        """Return whether the image has snapshots, not counting removed ones that Ceph keeps for their clones."""
         lib = library()
         count = c_int()
         kind = c_int()
@@ -110,8 +115,11 @@ class Image:
         return data
 
     def _check_there(self) -> None:
-        """Removed data read as zeros, and a handle learns of the removal late or never. So the cluster is asked after
-        each read, with the request that the kernel's client uses."""
+        """Raise FileNotFoundError if the image or snapshot has been removed.
+
+        Removed data read as zeros, and a handle learns of the removal late or never. Each read is therefore followed by
+        this query to the cluster, the same that the kernel's client uses.
+        """
         if self._snapshot is None:
             is_there = self._pool.has_image(self._name)
         else:
@@ -127,7 +135,7 @@ class Image:
                 answer,
                 len(answer),
             )
-            is_there = answer.raw[4:size] == self._snapshot  # its removal begins with a new name
+            is_there = answer.raw[4:size] == self._snapshot  # Ceph renames a snapshot when its removal starts
         if not is_there:
             raise OSError(errno.ENOENT, "the image was removed")
 
@@ -140,7 +148,7 @@ class Image:
         library().rbd_resize(self._handle, size)
 
     def write(self, offset: int, pieces: list[bytes]) -> None:
-        """Write all but the zeros, durably, where nothing was written yet."""
+        """Write `pieces` durably at `offset`, skipping runs of zeros. The range must not have been written before."""
         lib = library()
         data = b"".join(pieces)
         with ExitStack() as under_way:
@@ -151,7 +159,7 @@ class Image:
                 under_way.callback(_wait, done, run)
 
     def publish(self) -> None:
-        """Make the snapshot. Being protected, it serves clones of both formats."""
+        """Create the snapshot that makes the image readable, and protect it, so that both clone formats work."""
         lib = library()
         lib.rbd_flush(self._handle)
         lib.rbd_snap_create(self._handle, SNAPSHOT.encode())
@@ -161,7 +169,7 @@ class Image:
                 raise OSError(errno.ENOENT, "the image was replaced")
 
     def unpublish(self) -> None:
-        """Remove the snapshot, if it is there. Fails with EBUSY while it has clones of the first format."""
+        """Remove the snapshot `snap`, if it exists. Fails with EBUSY while it has clones of format 1."""
         with ignoring(errno.ENOENT):
             with ignoring(errno.EINVAL, errno.ENOSYS):  # it is not protected, or can't be
                 library().rbd_snap_unprotect(self._handle, SNAPSHOT.encode())
@@ -177,7 +185,7 @@ def _wait(completion: c_void_p, _kept_alive: bytes) -> None:
 def opened(
     pool: Pool, name: str, snapshot: str | None = None, opener: Opener = "rbd_open_read_only"
 ) -> Iterator[Image]:
-    """An image that only the calling thread uses."""
+    """Open an RBD image for the duration of the block. Only the calling thread may use it."""
     image = Image(pool, name, snapshot)
     try:
         image.open(opener)

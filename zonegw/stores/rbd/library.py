@@ -13,7 +13,7 @@ from ctypes import c_bool, c_char_p, c_int, c_int64, c_long, c_size_t, c_ssize_t
 from functools import cache
 from typing import Any
 
-# It brings librados along.
+# Loading librbd also loads librados.
 FILE = "librbd.so.1"
 
 _P = c_void_p
@@ -104,7 +104,7 @@ class Watcher(ctypes.Structure):
 
 @cache
 def library() -> ctypes.CDLL:
-    """Raises OSError if it is not installed, AttributeError if it is too old."""
+    """Load librbd and declare its functions. Raises OSError if it is not installed, AttributeError if it is too old."""
     loaded = ctypes.CDLL(FILE)
     for name, (result, *arguments) in _FUNCTIONS.items():
         function = getattr(loaded, name)
@@ -122,7 +122,7 @@ def _checked(result: int | None, function: Any, _arguments: object) -> int | Non
 
 @contextmanager
 def ignoring(*numbers: int) -> Iterator[None]:
-    """End the block quietly at an OSError with one of these numbers."""
+    """Suppress an OSError in the block if its `errno` is one of `numbers`."""
     try:
         yield
     except OSError as error:
@@ -132,7 +132,7 @@ def ignoring(*numbers: int) -> Iterator[None]:
 
 @contextmanager
 def in_pool(name: str) -> Iterator[None]:
-    """Give an OSError the pool that it is about as its `filename2`."""
+    """Record the pool's `name` as `filename2` of any OSError from the block, so that messages can name the pool."""
     try:
         yield
     except OSError as error:
@@ -142,7 +142,10 @@ def in_pool(name: str) -> Iterator[None]:
 
 @contextmanager
 def listed(function: Any, cleanup: Any, handle: c_void_p, kind: type[ctypes.Structure]) -> Iterator[list[Any]]:
-    """The rows of a function that fills an array, or tells how long it must be. They are valid within the block."""
+    """Call a librbd list `function`, growing the array until the result fits, and yield the rows.
+
+    The rows are valid only within the block; then `cleanup` frees them.
+    """
     count = c_size_t()
     while True:
         count.value = 2 * count.value + 256
@@ -157,8 +160,11 @@ def listed(function: Any, cleanup: Any, handle: c_void_p, kind: type[ctypes.Stru
 
 
 class Users:
-    """Counts who uses a handle. A call that was given up still runs, and would crash with a freed handle. So `free` is
-    called after `end`, in the thread of the last user."""
+    """A reference count for a Ceph handle; each `with` block holds one reference.
+
+    A call that has timed out still runs, and would crash with a freed handle. `free` is therefore called only after
+    `end`, by the thread that releases the last reference.
+    """
 
     def __init__(self, free: Callable[[], object]) -> None:
         self._free = free

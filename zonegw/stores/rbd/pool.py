@@ -8,19 +8,23 @@ from math import ceil
 from zonegw.config.stores import RbdConfig
 from zonegw.stores.rbd.library import ImageSpec, Users, ignoring, in_pool, library, listed
 
-# Objects of 8 MiB, as Glance's.
+# Images consist of objects of 2**ORDER bytes: 8 MiB, as in Glance.
 ORDER = 23
-# Features of images. Clones need the first.
+# RBD feature bits. Clones need layering.
 _LAYERING = 1
 _JOURNALING = 64
-# The mode of mirroring that takes every image with a journal.
+# The mirroring mode in which every image with a journal is mirrored.
 _MIRROR_POOL = 2
 _TEXT_MAX_BYTES = 4096
 _PROBE = b"zonegw.probe"
 
 
 class Pool:
-    """Callers are within `users`. No single request to the cluster waits for longer than `request_max_s`."""
+    """A librados connection to one Ceph pool.
+
+    Make each call inside `with pool.users`, which keeps the handle open. Each request to the cluster times out after
+    `request_max_s`.
+    """
 
     def __init__(self, config: RbdConfig, connect_max_s: float, request_max_s: float) -> None:
         lib = library()
@@ -56,7 +60,9 @@ class Pool:
         self._cluster = cluster
 
     def create(self, name: str, size: int) -> None:
-        """As Glance does it: the features are those of Ceph's configuration, and librbd adds its other defaults."""
+        """Create an RBD image as Glance does: with the features from Ceph's configuration, plus layering, and with
+        librbd's other defaults.
+        """
         self._prepare_trash()
         library().rbd_create2(self.handle, name.encode(), size, self._features(), byref(c_int(ORDER)))
 
@@ -73,7 +79,9 @@ class Pool:
         return value.value.decode()
 
     def _option_of_pool(self, name: str) -> str:
-        """What `rbd config pool set` has set comes first."""
+        """Return the value of a Ceph option for this pool. A value from `rbd config pool set` overrides the
+        client's.
+        """
         value = create_string_buffer(_TEXT_MAX_BYTES)
         with ignoring(errno.ENOENT):
             library().rbd_pool_metadata_get(self.handle, f"conf_{name}".encode(), value, byref(c_size_t(len(value))))
@@ -86,12 +94,15 @@ class Pool:
         return name.value.decode()
 
     def _prepare_trash(self) -> None:
-        """Every removal needs this object, and a full pool takes no new one."""
+        """Create the pool's `rbd_trash` object in advance: every removal needs it, and a full pool can't create it."""
         if not self.has_object("rbd_trash"):
             library().rados_write(self.handle, b"rbd_trash", b"", 0, 0)
 
     def wait_for_callbacks(self) -> None:
-        """Until those that librados has begun have returned. It runs them one by one. This makes no request."""
+        """Wait until the callbacks that librados has started have returned.
+
+        This relies on librados running them one at a time, and sends no request to the cluster.
+        """
         lib = library()
         lib.rados_aio_create_completion2(None, None, byref(done := c_void_p()))
         try:
@@ -110,12 +121,12 @@ class Pool:
         return self.has_object(f"rbd_id.{name}")
 
     def names(self) -> list[str]:
-        """Of all images that are not in the trash."""
+        """Return the names of the pool's RBD images, except those in the trash."""
         with listed(library().rbd_list2, library().rbd_image_spec_list_cleanup, self.handle, ImageSpec) as rows:
             return [row.name.decode(errors="replace") for row in rows]
 
     def try_writing(self) -> None:
-        """To each pool that a new image would use."""
+        """Write and delete a probe object in each pool that a new image would use. Raises OSError if Ceph refuses."""
         self._prepare_trash()
         _try_writing(self.handle)
         options = ["rbd_default_data_pool", *(["rbd_journal_pool"] if self._features() & _JOURNALING else [])]
@@ -123,7 +134,7 @@ class Pool:
             self.try_writing_to(name)
 
     def try_writing_to(self, name: str) -> None:
-        """To another pool of the cluster."""
+        """Write and delete a probe object in the cluster's pool `name`. Raises OSError if Ceph refuses."""
         with in_pool(name):
             library().rados_ioctx_create(self._cluster, name.encode(), byref(handle := c_void_p()))
             try:
@@ -135,5 +146,5 @@ class Pool:
 
 def _try_writing(pool: c_void_p) -> None:
     library().rados_write(pool, _PROBE, b"?", 1, 1)  # not at 0: an erasure-coded pool must allow more than appends
-    with ignoring(errno.ENOENT):  # another gateway does the same
+    with ignoring(errno.ENOENT):  # another gateway may have removed the same probe
         library().rados_remove(pool, _PROBE)

@@ -1,4 +1,4 @@
-"""One RBD image for each object, in Glance's layout: the data are those of its protected snapshot `snap`.
+"""The Ceph data store. As in Glance, each object is an RBD image whose protected snapshot `snap` holds the data.
 
 The snapshot is made last. Without it the image can be neither read nor cloned, and is the remains of an upload.
 """
@@ -32,7 +32,7 @@ from zonegw.stores.rbd.pool import ORDER, Pool
 
 logger = logging.getLogger(__name__)
 
-# Each transfer has a few requests under way. They shrink, so that all transfers of a store together stay in the budget.
+# Each transfer has a few requests in flight. With more transfers they get smaller, to stay within the store's budget.
 _REQUESTS_MAX = 4
 _REQUEST_MIN_BYTES = 64 << 10
 _REQUEST_MAX_BYTES = 4 * MIB
@@ -40,19 +40,19 @@ _PENDING_MAX_BYTES = 64 * MIB
 # Shrinking and removing cost a request for each object, written or not. So an image grows with its data, whatever size
 # was announced.
 _GROWTH_MAX_BYTES = 256 * MIB
-# Enough for the largest image. A cluster that does not answer ends the call sooner.
+# Long enough to purge the largest image. If the cluster doesn't respond, the call ends sooner.
 _PURGE_MAX_S = 6 * 3600
-# Trying the images in the trash takes at most this part of the time, but rests for no longer than this.
+# Purging the trash takes at most this fraction of the time, but the resulting pause is capped.
 _PURGING_SHARE = 0.05
 _REST_MAX_S = 900
-# The status has so many IDs for each reason that keeps images in the trash.
+# The status lists this many image IDs for each reason that keeps images in the trash.
 _NAMED_MAX = 3
-# The place of an image of Glance's that has no snapshot.
+# The name suffix (`placed`) for a Glance image that has no snapshot, and is read directly.
 _HEAD = "head"
 
 
 class RbdStore:
-    """Images named by their keys. Glance and Nova may have theirs in the same pool."""
+    """A data store that keeps each object as an RBD image named by its key. Glance and Nova may use the same pool."""
 
     kind = "rbd"
 
@@ -72,7 +72,10 @@ class RbdStore:
 
     @contextmanager
     def _transfer(self) -> Iterator[deque[Call[Any]]]:
-        """Its requests."""
+        """Count the block as a running transfer, and yield a queue for its Ceph requests.
+
+        Requests in the queue that have not started when the block ends are cancelled.
+        """
         requests: deque[Call[Any]] = deque()
         self._transfers += 1
         try:
@@ -89,7 +92,9 @@ class RbdStore:
     # Locations.
 
     def url(self, name: str) -> str | None:
-        """None until the store has connected once: the URL names the cluster."""
+        """Return the object's `rbd://` URL. A snapshot's URL contains the cluster ID, so it is None until the store has
+        connected once.
+        """
         image, snapshot = _source(name)
         if snapshot is None:
             return f"rbd://{image}"
@@ -99,14 +104,19 @@ class RbdStore:
         return f"rbd://{(await self._ceph.pool()).fsid}/{self._pool}"
 
     async def name_at(self, url: str) -> str | None:
-        """The inverse of `url`, for snapshots in this cluster and pool. Raises DataUnavailable."""
+        """Return the name of the RBD image in another service's `rbd://` URL; None unless the URL names a snapshot
+        `snap` in this cluster and pool. Raises DataUnavailable.
+        """
         match [unquote(part) for part in url.split("/")]:
             case ["rbd:", "", fsid, self._pool, name, snapshot] if snapshot == SNAPSHOT and is_plain(name):
                 return name if fsid == (await self._ceph.pool()).fsid else None
         return None
 
     async def glance_names(self, url: str) -> list[str]:
-        """The short form rbd://IMAGE names no snapshot. If there is one, it is preferred: it can be cloned."""
+        """Return the candidate object names for Glance's `rbd://` location, best first.
+
+        The short form rbd://IMAGE names no snapshot. The image's snapshot is tried first, because it can be cloned.
+        """
         if url.startswith("rbd://") and is_plain(short := unquote(url.removeprefix("rbd://"))):
             return [short, placed(short, _HEAD)]
         return [name] if (name := await self.name_at(url)) else []
@@ -117,7 +127,11 @@ class RbdStore:
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        """An image of this name, as before a repair, goes to the trash, where its clones keep it."""
+        """Store `body` as a new RBD image with a protected snapshot.
+
+        An existing image of the same name, as during a repair, moves to Ceph's trash, where its clones can still use
+        it.
+        """
         ceph = self._ceph
         (name, _) = _source(key)
         room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
@@ -132,7 +146,7 @@ class RbdStore:
         return Stored(key, taken, md5, sha512, self.name)
 
     async def _fill(self, image: Image, room: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
-        """Write to an image of `room` bytes, and give it the size of the data. Returns that, md5 and sha512."""
+        """Write `body` to an image whose current size is `room`, and resize it to fit. Return size, md5 and sha512."""
         ceph = self._ceph
         md5 = Digest("md5")
         sha512 = Digest("sha512")
@@ -184,7 +198,7 @@ class RbdStore:
             raise DataUnavailable(f"the data were removed from store {self.name} while being {used}") from None
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
-        """Only of images that gateways have written, also unfinished ones. The time is that of their creation."""
+        """Yield name, size and creation time of each RBD image that gateways have written, even if it is unfinished."""
         for name in filter(is_key, await self._ceph.call(Pool.names)):
             if found := await self._ceph.call(partial(_described, name)):
                 yield found
@@ -192,7 +206,7 @@ class RbdStore:
     # Removal.
 
     async def delete(self, key: str) -> None:
-        """Succeeds with the move to the trash. What can't be purged at once is left to `maintain`."""
+        """Move the key's RBD image to Ceph's trash, and try briefly to purge it. `maintain` purges it otherwise."""
         name, _ = _source(key)
         await self._ceph.call(partial(trash.put, name=name))
         with suppress(TimeoutError, GatewayError):
@@ -200,7 +214,10 @@ class RbdStore:
                 await self.purge(name)
 
     async def purge(self, only: str | None = None) -> None:
-        """Remove the deleted images that nothing needs, or `only` those of one name. Raises DataUnavailable."""
+        """Remove the gateways' deleted images from Ceph's trash, unless they are still in use.
+
+        `only` restricts this to images of that name. Raises DataUnavailable.
+        """
         entries = await self._ceph.call(trash.entries)
         for image_id in self._kept.keys() - entries.keys():
             self._note(image_id, None)
@@ -222,7 +239,7 @@ class RbdStore:
             self._kept[image_id] = reason
 
     async def space_kept(self) -> str | None:
-        """As the last purge of each image has found it."""
+        """Return why deleted images stayed in Ceph's trash at their last purge, or None if none did."""
         by_reason: dict[str, list[str]] = {}
         for image_id, reason in sorted(self._kept.items()):
             by_reason.setdefault(reason, []).append(image_id)
@@ -234,7 +251,10 @@ class RbdStore:
         return text or None
 
     async def maintain(self) -> None:
-        """Purge at random times: gateways that open an image at the same moment both leave it alone."""
+        """Purge Ceph's trash periodically, until cancelled.
+
+        The interval is random, because two gateways that open an image at the same moment both skip it.
+        """
         rest_s = 0.0
         while True:
             await asyncio.sleep(max(rest_s, self._limits.far_garbage_retry_s) * random.uniform(1, 2))
@@ -246,7 +266,10 @@ class RbdStore:
     # State.
 
     async def check(self) -> None:
-        """A new connection may help, as after a new key, or with a pool that was made anew."""
+        """Raise an error if the store's pools refuse writes, or if pool mirroring would miss new images.
+
+        After DataUnavailable or cancellation the store reconnects, which picks up a new keyring or a recreated pool.
+        """
         try:
             await self._ceph.call(Pool.try_writing, self._ceph.probes)
             for name in sorted(self._ceph.denying):
@@ -280,7 +303,7 @@ class RbdStore:
 
 
 def _source(name: str) -> tuple[str, str | None]:
-    """The RBD image and the snapshot with the data."""
+    """Return the RBD image and snapshot that hold the object `name`; the snapshot is None to read the image itself."""
     image, place = split_place(name)
     return (image, None) if place == _HEAD else (name, SNAPSHOT)
 
@@ -291,7 +314,7 @@ def _create(name: str, size: int, pool: Pool) -> None:
     except FileExistsError:
         trash.put(pool, name)
         pool.create(name, size)
-    with opened(pool, name, opener="rbd_open") as image:  # also if the caller has given up, so that the audit finds it
+    with opened(pool, name, opener="rbd_open") as image:  # even after the caller's timeout, so that the audit finds it
         image.mark()
 
 

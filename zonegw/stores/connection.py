@@ -165,7 +165,8 @@ class Connection(ABC):
             if answer.status in FINE or answer.status in request.also:
                 return answer
             try:
-                text, most = b"", self._limits.store_complaint_max_bytes
+                text = b""
+                most = self._limits.store_complaint_max_bytes
                 while piece := await answer.content.read(most - len(text)):
                     text += piece
             finally:

@@ -83,7 +83,8 @@ class Lane:
         self._running = running
         self._waiting: deque[Call[Any]] = deque()
         self._changed = threading.Condition()
-        self._threads = self._idle = 0
+        self._threads = 0
+        self._idle = 0
         self._is_ending = False
 
     def start(self, work: Callable[[], T], max_s: float) -> Call[T]:
@@ -134,7 +135,8 @@ class Disk:
         self._medium = medium
         self._running: set[Call[Any]] = set()
         self.shared = Lane(limits.file_threads_max, self._running)
-        self.writes, self.syncs = Lane(_WRITE_THREADS, self._running), Lane(_SYNC_THREADS, self._running)
+        self.writes = Lane(_WRITE_THREADS, self._running)
+        self.syncs = Lane(_SYNC_THREADS, self._running)
 
     def lane(self) -> Lane:
         """Return a new single-thread pool, for calls that must keep their order or must not wait for other calls."""

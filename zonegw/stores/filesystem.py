@@ -128,8 +128,9 @@ class FilesystemStore:
         self._leftovers: set[Path] = set()
         self._counting = threading.Lock()
         self._incoming.mkdir(parents=True, exist_ok=True)
-        for leftover in () if is_shared else self._incoming.iterdir():
-            leftover.unlink()
+        if not is_shared:
+            for leftover in self._incoming.iterdir():
+                leftover.unlink()
         self.used_bytes = self._measured("??")
         self.free_bytes = free_bytes(directory)
         self.device = directory.stat().st_dev
@@ -157,7 +158,9 @@ class FilesystemStore:
         return sum(size for _, size, _ in self._files_in(directories))
 
     def _measure_free(self) -> None:
-        self.free_bytes, self.device = free_bytes(self.directory), self.directory.stat().st_dev
+        free = free_bytes(self.directory)
+        self.device = self.directory.stat().st_dev
+        self.free_bytes = free
 
     def _count(self, size: int) -> None:
         with self._counting:
@@ -175,7 +178,8 @@ class FilesystemStore:
 
     async def measure(self) -> None:
         """Recompute `used_bytes` from the files, which other processes may have changed. Raises DiskHangs, OSError."""
-        parts = (partial(self._measured, name) for name in (*await self.disk.call(self._directories), "incoming"))
+        directories = await self.disk.call(self._directories)
+        parts = (partial(self._measured, name) for name in (*directories, "incoming"))
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     async def watch(self) -> None:
@@ -238,7 +242,8 @@ class FilesystemStore:
 
         `prefix`, if given, must be a data key. Raises DiskHangs.
         """
-        for directory in [prefix[:2]] if prefix else await self.disk.call(self._directories):
+        directories = [prefix[:2]] if prefix else await self.disk.call(self._directories)
+        for directory in directories:
             listing = partial(self._files_in, directory, prefix)
             for found in await self.disk.call(listing, max_s=self._limits.file_sync_max_s):
                 yield found
@@ -268,7 +273,8 @@ class FilesystemStore:
         for file in self.directory.glob(f"{directories}/{prefix}*"):
             with suppress(FileNotFoundError):
                 stat = file.stat()
-                found += [(file.name, stat.st_size, stat.st_mtime)] if S_ISREG(stat.st_mode) else []
+                if S_ISREG(stat.st_mode):
+                    found.append((file.name, stat.st_size, stat.st_mtime))
         return found
 
     def exists(self, key: str) -> bool:
@@ -339,10 +345,9 @@ class FilesystemStore:
                 await self._check_room(key, held)
                 taken += held
                 self._count(held)
+                pending_max = max(1, min(self._limits.data_batches_max, self._share_bytes() // (held + 1)))
                 with self._translated():
-                    await writer.take(
-                        batch, max(1, min(self._limits.data_batches_max, self._share_bytes() // (held + 1)))
-                    )
+                    await writer.take(batch, pending_max)
             with self._translated():
                 await writer.finish()
         except BaseException as error:
@@ -404,7 +409,8 @@ class FilesystemStore:
             with self._translated():
                 await self.disk.call(self._measure_free)
                 if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
-                    self._make_room((await self.disk.call(self.directory.stat)).st_dev, wanted)
+                    stat = await self.disk.call(self.directory.stat)
+                    self._make_room(stat.st_dev, wanted)
                     await self.disk.call(self._measure_free)
         if self.room() < size:
             await self._await_room(key, size)

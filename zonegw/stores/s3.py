@@ -182,7 +182,8 @@ class S3Store:
         For a multipart object, the time may be the start of its upload. Raises DataUnavailable.
         """
         params = {"list-type": "2", "encoding-type": "url", "max-keys": str(PAGE_NAMES)}
-        params |= {"prefix": prefix} if prefix else {}
+        if prefix:
+            params["prefix"] = prefix
         while True:
             page = await self._s3.xml(Request("GET", "", params=params), "ListBucket")
             is_quoted = page.findtext("{*}EncodingType") == "url"

@@ -94,7 +94,11 @@ class S3Connection(Connection):
         if "<Code>NoSuchBucket<" in text:  # its 404 must not count as that of an object
             advice = f"create the bucket {self._config.bucket}, or correct its name, `endpoint` or `virtual_hosted`"
             return 400, f"{cause}; {advice}"
-        return 507 if FULL.search(text) else 503 if _AGAIN.search(text) else answer.status, cause
+        if FULL.search(text):
+            return 507, cause
+        if _AGAIN.search(text):
+            return 503, cause
+        return answer.status, cause
 
 
 def _permission(method: str, query: Mapping[str, str]) -> str:

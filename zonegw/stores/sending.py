@@ -57,7 +57,8 @@ class Body:
 
         The request's timeout is suspended meanwhile, because the source of the pieces has its own.
         """
-        self.begun, pieces = True, aiter(self._pieces)
+        self.begun = True
+        pieces = aiter(self._pieces)
         if self.watch is not None:
             self.watch.reschedule(None)
         while (piece := await self._next(pieces)) is not None:

@@ -70,6 +70,8 @@ def _blocks(pieces: Iterable[bytes], offset: int) -> Iterator[tuple[bool, memory
 
 def _write(handle: int, blocks: list[memoryview]) -> None:
     written = os.writev(handle, blocks)
-    rest = memoryview(b"".join(blocks) if written < sum(map(len, blocks)) else b"")[written:]
+    if written >= sum(map(len, blocks)):
+        return
+    rest = memoryview(b"".join(blocks))[written:]
     while rest:
         rest = rest[os.write(handle, rest) :]

@@ -209,7 +209,8 @@ class SwiftStore:
             with self._swift.translated():
                 for row in rows:
                     # A dynamic large object, as Glance writes them, is listed as empty.
-                    if (size := row.bytes or await self.size(row.name)) is not None:
+                    size = row.bytes or await self.size(row.name)
+                    if size is not None:
                         yield row.name, size, unix_time(row.last_modified)
             marker = rows[-1].name
 
@@ -265,7 +266,8 @@ class SwiftStore:
         The test writes with a wrong ETag, which Swift checks last, so it leaves no object.
         """
         for container in (self._container, self._segments):
-            if await self._create(container, PROBE, _OCTETS | {"ETag": "0" * 32}, also=(422,), attempts=2) is not None:
+            etag = await self._create(container, PROBE, _OCTETS | {"ETag": "0" * 32}, also=(422,), attempts=2)
+            if etag is not None:
                 await self._remove(f"{container}/{PROBE}")
             await self._listed(container, prefix=PROBE)
 

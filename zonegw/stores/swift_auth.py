@@ -93,7 +93,9 @@ class V3:
         """
         config = self._config
         for service in token.get("catalog", ()):
-            for row in service["endpoints"] if service["type"] == "object-store" else ():
+            if service["type"] != "object-store":
+                continue
+            for row in service["endpoints"]:
                 if row["interface"] == config.interface and config.region in (None, row.get("region_id")):
                     return str(row["url"]).rstrip("/")
         wanted = f"{config.interface} endpoint of an object-store for region {config.region}"

@@ -141,7 +141,8 @@ class Connection:
             cause += f"; check `mon host` in {config.ceph_conf}, and the keyring of client.{config.user}"
         elif error.filename == "rados_ioctx_create" and error.errno == errno.ENOENT:
             cause = f"the cluster has no pool {pool}"
-            cause += ", which Ceph's settings name for new RBD images" if error.filename2 else ""
+            if error.filename2:
+                cause += ", which Ceph's settings name for new RBD images"
         elif error.filename == "rados_write" and error.errno == errno.EOPNOTSUPP:
             cause += "; an erasure-coded pool can only be a data pool, and needs `allow_ec_overwrites`"
         return DataUnavailable(f"store {config.name} {what}", cause=cause)

@@ -50,8 +50,9 @@ class Image:
         self._opened.callback(lib.rbd_close, self._handle)
         # The callback that ends the opening uses the image once more, and would crash the process after a quick close.
         self._opened.callback(self._pool.wait_for_callbacks)
-        lib.rbd_get_id(self._handle, found := create_string_buffer(128), len(found))
-        self._id = found.value
+        image_id = create_string_buffer(128)
+        lib.rbd_get_id(self._handle, image_id, len(image_id))
+        self._id = image_id.value
         if self._snapshot:
             lib.rbd_snap_get_id(self._handle, self._snapshot, byref(self._snapshot_id))
 
@@ -60,11 +61,13 @@ class Image:
             self._opened.close()
 
     def size(self) -> int:
-        library().rbd_get_size(self._handle, byref(size := c_uint64()))
+        size = c_uint64()
+        library().rbd_get_size(self._handle, byref(size))
         return size.value
 
     def created_s(self) -> int:
-        library().rbd_get_create_timestamp(self._handle, timespec := (c_long * 2)())
+        timespec = (c_long * 2)()
+        library().rbd_get_create_timestamp(self._handle, timespec)
         return int(timespec[0])
 
     def is_marked(self) -> bool:
@@ -76,7 +79,8 @@ class Image:
 
     def is_replica(self) -> bool:
         """Return whether rbd-mirror maintains this image as the replica of an image in another cluster."""
-        library().rbd_mirror_image_get_info(self._handle, byref(info := MirrorInfo()), ctypes.sizeof(info))
+        info = MirrorInfo()
+        library().rbd_mirror_image_get_info(self._handle, byref(info), ctypes.sizeof(info))
         library().rbd_mirror_image_get_info_cleanup(byref(info))
         return info.state != _MIRROR_DISABLED and not info.is_primary
 
@@ -92,7 +96,8 @@ class Image:
         while True:
             rows = (SnapshotInfo * (count.value + 1))()
             with ignoring(errno.ERANGE):  # which sets `count`
-                ids = [row.id for row in rows[: lib.rbd_snap_list(self._handle, rows, byref(count))]]
+                filled = lib.rbd_snap_list(self._handle, rows, byref(count))
+                ids = [row.id for row in rows[:filled]]
                 break
         lib.rbd_snap_list_end(rows)
         for snapshot in ids:
@@ -153,9 +158,11 @@ class Image:
         data = b"".join(pieces)
         with ExitStack() as under_way:
             for start, end in data_runs(data, offset):
-                lib.rbd_aio_create_completion(None, None, byref(done := c_void_p()))
+                done = c_void_p()
+                lib.rbd_aio_create_completion(None, None, byref(done))
                 under_way.callback(lib.rbd_aio_release, done)
-                lib.rbd_aio_write(self._handle, offset + start, end - start, run := data[start:end], done)
+                run = data[start:end]
+                lib.rbd_aio_write(self._handle, offset + start, end - start, run, done)
                 under_way.callback(_wait, done, run)
 
     def publish(self) -> None:

@@ -51,7 +51,8 @@ class Pool:
             for name, value in options.items():
                 lib.rados_conf_set(cluster, name.encode(), str(value).encode())
             lib.rados_connect(cluster)
-            lib.rados_cluster_fsid(cluster, fsid := create_string_buffer(64), len(fsid))
+            fsid = create_string_buffer(64)
+            lib.rados_cluster_fsid(cluster, fsid, len(fsid))
             lib.rados_ioctx_create(cluster, config.pool.encode(), byref(self.handle))
             made.callback(lib.rados_ioctx_destroy, self.handle)
             lib.rados_set_pool_full_try(self.handle)  # writes fail instead of waiting, and deletes work
@@ -70,7 +71,8 @@ class Pool:
         return int(self._option("rbd_default_features") or 0) | _LAYERING  # Ceph has turned names into a number
 
     def mirror_misses_new_images(self) -> bool:
-        library().rbd_mirror_mode_get(self.handle, byref(mode := c_int()))
+        mode = c_int()
+        library().rbd_mirror_mode_get(self.handle, byref(mode))
         return mode.value == _MIRROR_POOL and not self._features() & _JOURNALING
 
     def _option(self, name: str) -> str:
@@ -104,7 +106,8 @@ class Pool:
         This relies on librados running them one at a time, and sends no request to the cluster.
         """
         lib = library()
-        lib.rados_aio_create_completion2(None, None, byref(done := c_void_p()))
+        done = c_void_p()
+        lib.rados_aio_create_completion2(None, None, byref(done))
         try:
             lib.rados_aio_flush_async(self.handle, done)
             lib.rados_aio_wait_for_complete(done)
@@ -129,14 +132,17 @@ class Pool:
         """Write and delete a probe object in each pool that a new image would use. Raises OSError if Ceph refuses."""
         self._prepare_trash()
         _try_writing(self.handle)
-        options = ["rbd_default_data_pool", *(["rbd_journal_pool"] if self._features() & _JOURNALING else [])]
+        options = ["rbd_default_data_pool"]
+        if self._features() & _JOURNALING:
+            options.append("rbd_journal_pool")
         for name in filter(None, map(self._option_of_pool, options)):
             self.try_writing_to(name)
 
     def try_writing_to(self, name: str) -> None:
         """Write and delete a probe object in the cluster's pool `name`. Raises OSError if Ceph refuses."""
         with in_pool(name):
-            library().rados_ioctx_create(self._cluster, name.encode(), byref(handle := c_void_p()))
+            handle = c_void_p()
+            library().rados_ioctx_create(self._cluster, name.encode(), byref(handle))
             try:
                 library().rados_set_pool_full_try(handle)
                 _try_writing(handle)

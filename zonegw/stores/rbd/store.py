@@ -98,7 +98,9 @@ class RbdStore:
         image, snapshot = _source(name)
         if snapshot is None:
             return f"rbd://{image}"
-        return self._ceph.fsid and f"rbd://{self._ceph.fsid}/{quote(self._pool, safe='')}/{image}/{snapshot}"
+        if self._ceph.fsid is None:
+            return None
+        return f"rbd://{self._ceph.fsid}/{quote(self._pool, safe='')}/{image}/{snapshot}"
 
     async def identity(self) -> str:
         return f"rbd://{(await self._ceph.pool()).fsid}/{self._pool}"
@@ -117,9 +119,12 @@ class RbdStore:
 
         The short form rbd://IMAGE names no snapshot. The image's snapshot is tried first, because it can be cloned.
         """
-        if url.startswith("rbd://") and is_plain(short := unquote(url.removeprefix("rbd://"))):
-            return [short, placed(short, _HEAD)]
-        return [name] if (name := await self.name_at(url)) else []
+        if url.startswith("rbd://"):
+            short = unquote(url.removeprefix("rbd://"))
+            if is_plain(short):
+                return [short, placed(short, _HEAD)]
+        name = await self.name_at(url)
+        return [name] if name else []
 
     async def foreign_names(self) -> list[str]:
         return [name for name in await self._ceph.call(Pool.names) if not is_key(name)]
@@ -133,7 +138,7 @@ class RbdStore:
         it.
         """
         ceph = self._ceph
-        (name, _) = _source(key)
+        name, _ = _source(key)
         room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
         with self._still_there("written"):
             await ceph.call(partial(_create, name, room), ceph.writes)
@@ -161,7 +166,7 @@ class RbdStore:
         with self._transfer() as writing:
             async for batch in batches(body, self._request_bytes):
                 start = taken
-                taken = taken + sum(map(len, batch))
+                taken += sum(map(len, batch))
                 digesting.append((sha512.add(batch), md5.add(batch)))
                 if taken > room:
                     room = taken + min(taken, _GROWTH_MAX_BYTES)

@@ -46,7 +46,7 @@ class StoreChecks:
         name = f"store {store.name}"
         while True:
             store.recheck.clear()
-            problem = await self._problem(store)
+            problem = await self._run_check(store)
             before = self.problems.pop(name, None)
             if problem is not None:
                 self.problems[name] = problem
@@ -54,13 +54,13 @@ class StoreChecks:
                     logger.error("%s", problem)
             elif before is not None:
                 logger.warning("%s works again", name)
-            await self._ask_about_space(store)
+            await self._update_space_kept(store)
             await asyncio.sleep(FAILING_EVERY_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(0 if problem else WORKING_EVERY_S - FAILING_EVERY_S):
                     await store.recheck.wait()
 
-    async def _ask_about_space(self, store: Checked) -> None:
+    async def _update_space_kept(self, store: Checked) -> None:
         """Update the store's entry in `space_kept`; keep the previous entry if the request fails.
 
         This runs even after a failed health check, because the store may be full.
@@ -75,7 +75,7 @@ class StoreChecks:
         if not was_due:  # a server that always fails at these requests must not be checked more often
             store.recheck.clear()
 
-    async def _problem(self, store: Checked) -> str | None:
+    async def _run_check(self, store: Checked) -> str | None:
         """Check the store once, and return the error message, or None if the store is healthy."""
         try:
             async with asyncio.timeout(self._wait_s):

@@ -82,11 +82,11 @@ class Connection(ABC):
         self.failed = asyncio.Event()
 
     @abstractmethod
-    async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
+    async def _send_authorized(self, request: Request) -> aiohttp.ClientResponse:
         """Add the store's credentials to the request, and send it through `_send`."""
 
     @abstractmethod
-    def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
+    def _explain_error(self, response: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
         """Interpret an error response with the body `text`. Return the HTTP status to treat it as, and a description
         for operators.
         """
@@ -110,29 +110,29 @@ class Connection(ABC):
         """
         request = Request(method, path, headers, params, body, data, also)
         try:
-            answer = await self._retries.run(
+            response = await self._retries.run(
                 partial(self._attempt, request),
                 is_write=request.is_write,
                 attempts=attempts,
                 is_repeatable=request.is_repeatable,
             )
-            async with answer:
+            async with response:
                 with self.translated():
-                    yield answer
+                    yield response
         finally:
             if body is not None:
                 await body.left_alone()
 
     async def document(self, request: Request, attempts: int | None = None) -> bytes:
         """Send the request with retries, and return the whole response body; b"" if the status is in `request.also`."""
-        return await self._retries.run(partial(self._whole, request), is_write=request.is_write, attempts=attempts)
+        return await self._retries.run(partial(self._read_body, request), is_write=request.is_write, attempts=attempts)
 
-    async def _whole(self, request: Request) -> bytes:
-        async with await self._attempt(request) as answer:
+    async def _read_body(self, request: Request) -> bytes:
+        async with await self._attempt(request) as response:
             with self.translated():
-                body = b"" if answer.status in request.also else await whole_body(answer)
+                body = b"" if response.status in request.also else await whole_body(response)
             if self._is_failure(body):
-                raise self._refusal(request, answer, body.strip())
+                raise self._refusal(request, response, body.strip())
             return body
 
     def _is_failure(self, body: bytes) -> bool:
@@ -141,37 +141,39 @@ class Connection(ABC):
 
     async def size(self, path: str) -> int | None:
         """Return the size of an object in bytes, or None if it doesn't exist."""
-        async with self.ask("HEAD", path, also=(404,)) as answer:
-            if answer.status != 404 and answer.content_length is None:
+        async with self.ask("HEAD", path, also=(404,)) as response:
+            if response.status != 404 and response.content_length is None:
                 raise DataUnavailable(f"store {self._name} returned no Content-Length for an object")
-            return None if answer.status == 404 else answer.content_length
+            return None if response.status == 404 else response.content_length
 
     def read(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
         """Stream an object's bytes from `start` up to `end`, and resume if the connection breaks."""
-        return resumed(self._name, lambda at: self._range(path, at, end), start, end, self._limits.fetch_attempts_max)
+        return resumed(
+            self._name, lambda offset: self._read_range(path, offset, end), start, end, self._limits.fetch_attempts_max
+        )
 
-    async def _range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        async with self.ask("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as answer:
-            if answer.status != 206:
-                raise DataUnavailable(f"store {self._name} has no data from byte {start} on ({answer.status})")
-            if not answer.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
+    async def _read_range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        async with self.ask("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as response:
+            if response.status != 206:
+                raise DataUnavailable(f"store {self._name} has no data from byte {start} on ({response.status})")
+            if not response.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
                 raise DataUnavailable(f"store {self._name} returned another range than the one from byte {start} on")
-            async for piece in answer.content.iter_any():
+            async for piece in response.content.iter_any():
                 yield piece
 
     async def _attempt(self, request: Request) -> aiohttp.ClientResponse:
         with self.translated(request.body):
-            answer = await self._authorized(request)
-            if answer.status in FINE or answer.status in request.also:
-                return answer
+            response = await self._send_authorized(request)
+            if response.status in FINE or response.status in request.also:
+                return response
             try:
                 text = b""
-                most = self._limits.store_complaint_max_bytes
-                while piece := await answer.content.read(most - len(text)):
+                max_bytes = self._limits.store_complaint_max_bytes
+                while piece := await response.content.read(max_bytes - len(text)):
                     text += piece
             finally:
-                answer.close()
-        raise self._refusal(request, answer, text)
+                response.close()
+        raise self._refusal(request, response, text)
 
     async def _send(
         self, request: Request, base: str, credentials: Mapping[str, str], **options: Any
@@ -202,28 +204,28 @@ class Connection(ABC):
 
     def _failure(self, error: Exception) -> GatewayError:
         self.failed.set()
-        away = f"store {self._name} can't be reached"
+        unreachable = f"store {self._name} can't be reached"
         if isinstance(error, PermissionError):
             return DataUnavailable(f"store {self._name} denies access to this gateway", cause=error)
         if isinstance(error, aiohttp.ClientConnectorCertificateError):
-            return DataUnavailable(away, cause=refused_certificate(error))
+            return DataUnavailable(unreachable, cause=refused_certificate(error))
         if isinstance(error, aiohttp.ClientResponseError):  # its text may have the password of the proxy
-            who = "the HTTP proxy" if isinstance(error, aiohttp.ClientHttpProxyError) else "invalid response"
-            return Unanswered(away, cause=f"{who}: {error.status} {error.message:.200}")
+            source = "the HTTP proxy" if isinstance(error, aiohttp.ClientHttpProxyError) else "invalid response"
+            return Unanswered(unreachable, cause=f"{source}: {error.status} {error.message:.200}")
         if isinstance(error, aiohttp.ClientError | OSError) and not isinstance(error, TooLong):
-            return Unanswered(away, cause=error)
+            return Unanswered(unreachable, cause=error)
         return DataUnavailable(f"store {self._name} returned an invalid response", cause=f"{error!r:.200}")
 
-    def _refusal(self, request: Request, answer: aiohttp.ClientResponse, text: bytes) -> GatewayError:
+    def _refusal(self, request: Request, response: aiohttp.ClientResponse, text: bytes) -> GatewayError:
         """Return the gateway error for an error response with the body `text`."""
-        status, cause = self._explained(answer, " ".join(text.decode(errors="replace").split()))
+        status, cause = self._explain_error(response, " ".join(text.decode(errors="replace").split()))
         cause = f"{request.method} /{request.path}: {cause}"
         store = f"store {self._name}"
         if status == 404 and not request.is_write and not request.params:
             return NotFound("the image's data are gone")
         self.failed.set()
         if status in TRANSIENT:
-            wait = answer.headers.get("Retry-After", "")
+            wait = response.headers.get("Retry-After", "")
             return Temporary(f"{store} can't be used now", cause=cause, wait_s=float(wait) if wait.isdecimal() else 0)
         logger.warning("%s: %s", store, cause)
         if status in FULL:

@@ -142,22 +142,22 @@ class Disk:
         """Return a new single-thread pool, for calls that must keep their order or must not wait for other calls."""
         return Lane(1, self._running)
 
-    def _late(self) -> int:
+    def _count_overdue(self) -> int:
         return sum(call.left_s() <= 0 for call in self._running.copy())
 
     @property
     def problem(self) -> str | None:
         """The status message that the storage doesn't respond, while a call is overdue; otherwise None."""
-        return f"the {self._medium} of {self._name} does not respond" if self._late() else None
+        return f"the {self._medium} of {self._name} does not respond" if self._count_overdue() else None
 
     def start(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> Call[T]:
         """Queue `work` with a timeout of `max_s`, by default `file_call_max_s`, and return its future.
 
         Raises DiskHangs if too many calls are overdue.
         """
-        most = self.limits.file_threads_max
-        if len(self._running) >= most and self._late() >= most:
-            raise self._hangs()
+        threads_max = self.limits.file_threads_max
+        if len(self._running) >= threads_max and self._count_overdue() >= threads_max:
+            raise self._hang_error()
         return (lane or self.shared).start(work, max_s or self.limits.file_call_max_s)
 
     async def result(self, call: Call[T]) -> T:
@@ -178,7 +178,7 @@ class Disk:
         while not call.done():
             if (left_s := call.left_s()) <= 0:
                 logger.error("the %s of %s has not responded for %g s", self._medium, self._name, call.max_s)
-                raise self._hangs()
+                raise self._hang_error()
             woken: asyncio.Future[None] = loop.create_future()
             call.add_done_callback(partial(_wake_from_thread, woken))
             timer = loop.call_later(left_s, _wake, woken)
@@ -192,7 +192,7 @@ class Disk:
         """Run `work` in a thread and return its result. Raises its error, or DiskHangs on timeout."""
         return await self.result(self.start(work, lane=lane, max_s=max_s))
 
-    def _hangs(self) -> DiskHangs:
+    def _hang_error(self) -> DiskHangs:
         return DiskHangs(f"{self._name} can't be used now", cause=f"its {self._medium} does not respond")
 
 

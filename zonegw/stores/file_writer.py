@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 SYNC_BYTES = 16 << 20
 
 
-class _DirectoryAway(FileNotFoundError):
+class _DirectoryMissing(FileNotFoundError):
     """A completely written file can't be published, because the store's directory is missing, as when unmounted."""
 
 
@@ -40,7 +40,7 @@ class FileWriter:
         self._after_write = after_write
         self._handle = -1
         # The file that `discard` must delete: first the temporary file, then the target.
-        self._made: Path | None = None
+        self._own_file: Path | None = None
         self.md5 = Digest("md5")
         self.sha512 = Digest("sha512")
         self._digesting: deque[tuple[Future[None], Future[None]]] = deque()
@@ -52,11 +52,11 @@ class FileWriter:
 
     async def open(self) -> None:
         self._last = self._disk.start(self._open, lane=self._disk.writes)
-        await self._ended(self._last)
+        await self._wait_for(self._last)
 
     def _open(self) -> None:
         self._handle = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        self._made = self._path
+        self._own_file = self._path
 
     async def take(self, batch: list[bytes], pending_max: int) -> None:
         """Start to write and hash a batch in the background, after waiting until fewer than `pending_max` batches are
@@ -66,15 +66,15 @@ class FileWriter:
         while len(self._digesting) >= pending_max:
             await digested(*self._digesting.popleft())
         self._digesting.append((self.sha512.add(batch), self.md5.add(batch)))
-        await self._ended(self._last)
+        await self._wait_for(self._last)
         self._last = disk.start(partial(self._write, batch), lane=disk.writes)
         self._unsynced_bytes += sum(map(len, batch))
         if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
-            await self._ended(self._syncing)  # the kernel reports an error only once
+            await self._wait_for(self._syncing)  # the kernel reports an error only once
             self._syncing = disk.start(self._sync_early, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
             self._unsynced_bytes = 0
 
-    async def _ended(self, call: Call[None] | None) -> None:
+    async def _wait_for(self, call: Call[None] | None) -> None:
         if call is not None:
             await self._disk.result(call)
 
@@ -89,37 +89,37 @@ class FileWriter:
     async def finish(self) -> None:
         """Make the data durable, then rename the file, then make the name durable."""
         disk = self._disk
-        await self._ended(self._last)
-        await self._ended(self._syncing)
+        await self._wait_for(self._last)
+        await self._wait_for(self._syncing)
 
         async def publish() -> None:
             self._last = disk.start(self._publish, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
-            await self._ended(self._last)
+            await self._wait_for(self._last)
 
-        await patiently(publish, lambda error: isinstance(error, _DirectoryAway), disk.limits.upload_wait_max_s)
+        await patiently(publish, lambda error: isinstance(error, _DirectoryMissing), disk.limits.upload_wait_max_s)
         while self._digesting:
             await digested(*self._digesting.popleft())
 
     def _publish(self) -> None:
         """Sync and close the file, rename it to the target, and sync the directories. May be retried after
-        `_DirectoryAway`.
+        `_DirectoryMissing`.
         """
         if self._handle >= 0:
             os.fsync(self._handle)
             self._close()
         try:
-            if self._made == self._path:
+            if self._own_file == self._path:
                 self._target.parent.mkdir(exist_ok=True)
                 self._path.rename(self._target)
                 # A pack may have replaced an equivalent one, on which images depend.
-                self._made = None if is_container(self._target.name) else self._target
+                self._own_file = None if is_container(self._target.name) else self._target
             fsync_directory(self._target.parent)
             # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
             fsync_directory(self._target.parent.parent)
         except FileNotFoundError as error:
-            if self._made == self._path and not self._path.exists() and self._path.parent.is_dir():
+            if self._own_file == self._path and not self._path.exists() and self._path.parent.is_dir():
                 raise  # the file was deleted
-            raise _DirectoryAway(error.errno, error.strerror, error.filename) from None
+            raise _DirectoryMissing(error.errno, error.strerror, error.filename) from None
 
     def discard(self, then: Callable[[], None]) -> Call[None]:
         """Delete the file in a background thread once its running calls have ended, and call `then` in that thread."""
@@ -135,11 +135,11 @@ class FileWriter:
         with suppress(OSError):  # an error of writing, reported late
             self._close()
         try:
-            if self._made is not None:
-                self._made.unlink(missing_ok=True)
+            if self._own_file is not None:
+                self._own_file.unlink(missing_ok=True)
         except OSError as error:
-            logger.error("%s is left of a failed upload and can't be removed: %s", self._made, error)
-            if self._made == self._path:
+            logger.error("%s is left of a failed upload and can't be removed: %s", self._own_file, error)
+            if self._own_file == self._path:
                 self.leftover = self._path
         then()
 

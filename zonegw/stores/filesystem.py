@@ -53,12 +53,12 @@ _MEASURING_SHARE = 0.002
 _DRAFT = ".draft"
 _DRAFT_MAX_S = 86_400
 # The errors of a directory that is not mounted, or whose server is restarting.
-_AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
+_UNREACHABLE = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 # How often, and at which interval, a write polls for freed space. A deduplicating store frees space only with its next
 # garbage collection.
-_FREEING_LOOKS = 100
-_FREEING_LOOK_S = 0.1
+_FREEING_POLLS = 100
+_FREEING_POLL_S = 0.1
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
@@ -120,7 +120,7 @@ class FilesystemStore:
         self.is_absent = False
         self._make_room: Callable[[int, int], None] = lambda _device, _size: None
         self._give_way: Callable[[int, str], Awaitable[bool]] = lambda _size, _key: asyncio.sleep(0, False)
-        self._asking = asyncio.Lock()
+        self._requesting_space = asyncio.Lock()
         self._writing: set[str] = set()
         # Keys of failed writes whose files are yet to be removed.
         self._discarding: set[str] = set()
@@ -131,16 +131,16 @@ class FilesystemStore:
         if not is_shared:
             for leftover in self._incoming.iterdir():
                 leftover.unlink()
-        self.used_bytes = self._measured("??")
+        self.used_bytes = self._sum_sizes("??")
         self.free_bytes = free_bytes(directory)
         self.device = directory.stat().st_dev
         self._disk_bytes = shutil.disk_usage(directory).total
         # The size of the last write that was refused for lack of space.
         self._refused_bytes = 0
         # The quarantine directory for corrupt files, and the keys that its last scan found.
-        self._aside = directory / "damaged"
+        self._quarantine = directory / "damaged"
         self.damaged: set[str] = set()
-        self._look_aside()
+        self._scan_quarantine()
 
     def on_lack(self, make_room: Callable[[int, int], None]) -> None:
         """Register the callback for low disk space. `make_room(device, size)` tries to make `size` bytes available on
@@ -154,7 +154,7 @@ class FilesystemStore:
         """
         self._give_way = give_way
 
-    def _measured(self, directories: str) -> int:
+    def _sum_sizes(self, directories: str) -> int:
         return sum(size for _, size, _ in self._files_in(directories))
 
     def _measure_free(self) -> None:
@@ -179,7 +179,7 @@ class FilesystemStore:
     async def measure(self) -> None:
         """Recompute `used_bytes` from the files, which other processes may have changed. Raises DiskHangs, OSError."""
         directories = await self.disk.call(self._directories)
-        parts = (partial(self._measured, name) for name in (*directories, "incoming"))
+        parts = (partial(self._sum_sizes, name) for name in (*directories, "incoming"))
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     async def watch(self) -> None:
@@ -193,7 +193,7 @@ class FilesystemStore:
             await asyncio.sleep(self._limits.store_probe_keep_s)
             with suppress(OSError, DiskHangs):
                 await self.disk.call(self._measure_free, lane=self._probes)
-                await self.disk.call(self._look_aside, lane=self._probes)
+                await self.disk.call(self._scan_quarantine, lane=self._probes)
                 if self.is_shared and (began := time.monotonic()) > measure_at:
                     await self.disk.call(self._remove_old_drafts)
                     await self.measure()
@@ -212,11 +212,15 @@ class FilesystemStore:
 
         Glance does not URL-quote the path.
         """
-        found = re.fullmatch(r"file(?:system)?://(/[^\0]*)/([^/]+)", url)
-        if found is None or not is_plain(found[2]):
+        match = re.fullmatch(r"file(?:system)?://(/[^\0]*)/([^/]+)", url)
+        if match is None or not is_plain(match[2]):
             return []
-        wanted, *ours = await self.disk.call(lambda: [realpath(one) for one in (found[1], *self._flat.values())])
-        return [placed(found[2], place) for place, one in zip(self._flat, ours, strict=True) if one == wanted]
+        wanted, *ours = await self.disk.call(
+            lambda: [realpath(directory) for directory in (match[1], *self._flat.values())]
+        )
+        return [
+            placed(match[2], place) for place, directory in zip(self._flat, ours, strict=True) if directory == wanted
+        ]
 
     async def foreign_names(self) -> list[str]:
         def listed() -> list[str]:
@@ -245,8 +249,8 @@ class FilesystemStore:
         directories = [prefix[:2]] if prefix else await self.disk.call(self._directories)
         for directory in directories:
             listing = partial(self._files_in, directory, prefix)
-            for found in await self.disk.call(listing, max_s=self._limits.file_sync_max_s):
-                yield found
+            for entry in await self.disk.call(listing, max_s=self._limits.file_sync_max_s):
+                yield entry
 
     async def containers(self, digit: str) -> list[tuple[str, int, float]]:
         """Return name, size and modification time of the packs and manifests whose names begin with the hex `digit`.
@@ -256,7 +260,7 @@ class FilesystemStore:
         if self.is_absent:
             raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
         return await self.disk.call(
-            lambda: [found for found in self._files_in(f"{digit}?") if is_container(found[0])],
+            lambda: [entry for entry in self._files_in(f"{digit}?") if is_container(entry[0])],
             max_s=self._limits.file_sync_max_s,
         )
 
@@ -269,13 +273,13 @@ class FilesystemStore:
         return sorted(path.name for path in self.directory.glob("??") if path.is_dir())
 
     def _files_in(self, directories: str, prefix: str = "") -> list[tuple[str, int, float]]:
-        found = []
+        entries = []
         for file in self.directory.glob(f"{directories}/{prefix}*"):
             with suppress(FileNotFoundError):
                 stat = file.stat()
                 if S_ISREG(stat.st_mode):
-                    found.append((file.name, stat.st_size, stat.st_mtime))
-        return found
+                    entries.append((file.name, stat.st_size, stat.st_mtime))
+        return entries
 
     def exists(self, key: str) -> bool:
         return self.path(key).is_file()
@@ -299,16 +303,16 @@ class FilesystemStore:
         Files that can't be opened are left out. Raises DiskHangs.
         """
 
-        def look() -> dict[str, int | None]:
-            found = {}
+        def read_sizes() -> dict[str, int | None]:
+            sizes = {}
             for name in names:
                 with suppress(OSError, ValueError):
                     if size := self._size(name):
                         self.path(name).open("rb", buffering=0).close()
-                    found[name] = size
-            return found
+                    sizes[name] = size
+            return sizes
 
-        return await self.disk.call(look, max_s=self._limits.file_sync_max_s)
+        return await self.disk.call(read_sizes, max_s=self._limits.file_sync_max_s)
 
     def _readable_size(self, key: str) -> int | None:
         try:
@@ -329,37 +333,37 @@ class FilesystemStore:
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
-        await self._check_room(key, size or 0, measure=True)
+        await self._ensure_space(key, size or 0, measure=True)
         if key in self._discarding:
             raise StoreAway(f"data store {self.name} has yet to remove an earlier attempt to write these data")
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
             raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
         self._writing.add(key)
         writer = FileWriter(self._temporary(key), self.path(key), self.disk, self._measure_free)
-        taken = 0
+        total_bytes = 0
         try:
-            with self._translated():
+            with self._translate_errors():
                 await writer.open()
             async for batch in batches(body, lambda: min(self._chunk_bytes, self._share_bytes() // 2)):
-                held = sum(map(len, batch))
-                await self._check_room(key, held)
-                taken += held
-                self._count(held)
-                pending_max = max(1, min(self._limits.data_batches_max, self._share_bytes() // (held + 1)))
-                with self._translated():
+                batch_bytes = sum(map(len, batch))
+                await self._ensure_space(key, batch_bytes)
+                total_bytes += batch_bytes
+                self._count(batch_bytes)
+                pending_max = max(1, min(self._limits.data_batches_max, self._share_bytes() // (batch_bytes + 1)))
+                with self._translate_errors():
                     await writer.take(batch, pending_max)
-            with self._translated():
+            with self._translate_errors():
                 await writer.finish()
         except BaseException as error:
-            self._count(-taken)
+            self._count(-total_bytes)
             await self._discard(key, writer, error)
             raise
         finally:
             self._writing.remove(key)
         if key in self.damaged:
             with suppress(OSError, DiskHangs):
-                await self.disk.call(partial(self._remove_aside, key), max_s=self._limits.file_sync_max_s)
-        return Stored(key, taken, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
+                await self.disk.call(partial(self._remove_quarantined, key), max_s=self._limits.file_sync_max_s)
+        return Stored(key, total_bytes, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
 
     def _share_bytes(self) -> int:
         return _PENDING_MAX_BYTES // len(self._writing)
@@ -380,7 +384,7 @@ class FilesystemStore:
             await asyncio.wait([asyncio.wrap_future(removal)], timeout=wait_s)
 
     @contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         """Convert disk errors in the block into gateway errors, and request a health check of the store."""
         try:
             yield
@@ -391,13 +395,13 @@ class FilesystemStore:
             self.recheck.set()
             if error.errno in _FULL:
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
-            if error.errno in _AWAY:
+            if error.errno in _UNREACHABLE:
                 raise StoreAway(f"data store {self.name} can't be used now", cause=error) from error
             logger.error("the disk of data store %s failed during an upload: %s", self.name, error)
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
 
-    async def _check_room(self, key: str, size: int, *, measure: bool = False) -> None:
+    async def _ensure_space(self, key: str, size: int, *, measure: bool = False) -> None:
         """Ensure that `size` more bytes fit, freeing space if possible. Raises StorageFull, or StoreAway if unmounted.
 
         Without `measure`, free space is measured again only if the last measurement was too low.
@@ -406,30 +410,30 @@ class FilesystemStore:
             raise StoreAway(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
         if measure or self.free_bytes < wanted:
-            with self._translated():
+            with self._translate_errors():
                 await self.disk.call(self._measure_free)
                 if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
                     stat = await self.disk.call(self.directory.stat)
                     self._make_room(stat.st_dev, wanted)
                     await self.disk.call(self._measure_free)
         if self.room() < size:
-            await self._await_room(key, size)
-        if (lack := self._lack(size)) is not None:
-            logger.warning("an upload to data store %s is refused: %s", self.name, lack)
+            await self._wait_for_space(key, size)
+        if (reason := self._why_full(size)) is not None:
+            logger.warning("an upload to data store %s is refused: %s", self.name, reason)
             self._refused_bytes = size
-            raise StorageFull(lack)
+            raise StorageFull(reason)
 
-    async def _await_room(self, key: str, size: int) -> None:
+    async def _wait_for_space(self, key: str, size: int) -> None:
         """Request that space be freed for `size` bytes, and wait for it for at most `upload_wait_max_s`.
 
         Writes request space one at a time, so that no more data are removed than they need.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.upload_wait_max_s), self._asking:
+            async with asyncio.timeout(self._limits.upload_wait_max_s), self._requesting_space:
                 while self.room() < size and await self._give_way(size - self.room(), key):
-                    for _ in range(_FREEING_LOOKS):
-                        await asyncio.sleep(_FREEING_LOOK_S)
-                        with self._translated():
+                    for _ in range(_FREEING_POLLS):
+                        await asyncio.sleep(_FREEING_POLL_S)
+                        with self._translate_errors():
                             await self.disk.call(self._measure_free)
                         if self.room() >= size:
                             return
@@ -438,7 +442,7 @@ class FilesystemStore:
         """Return the number of bytes that can still be written, as of the last measurement."""
         return min(self.max_bytes - self.used_bytes, self.free_bytes - self._disk_reserve_bytes)
 
-    def _lack(self, size: int) -> str | None:
+    def _why_full(self, size: int) -> str | None:
         if self.used_bytes + size > self.max_bytes:
             return "the data store's quota is used up (max_bytes, or limits.data_store_max_bytes); delete images"
         if self.free_bytes < size + self._disk_reserve_bytes:
@@ -447,7 +451,7 @@ class FilesystemStore:
 
     def problem(self) -> str | None:
         """Return a message if quota or disk space was exhausted at the last measurement; otherwise None."""
-        return self._lack(1)
+        return self._why_full(1)
 
     def lacks_room(self) -> bool:
         """Return whether the store is nearly full, or has refused a write for lack of space since the last call."""
@@ -461,15 +465,15 @@ class FilesystemStore:
 
     async def set_aside(self, key: str) -> None:
         """Move the key's corrupt file to the quarantine directory. Raises OSError, DiskHangs."""
-        await self.disk.call(partial(self._move, self.path(key), self._aside / key, -1))
+        await self.disk.call(partial(self._move, self.path(key), self._quarantine / key, -1))
 
     async def put_back(self, key: str) -> None:
         """Move the key's file from the quarantine directory back into the store."""
-        await self.disk.call(partial(self._move, self._aside / key, self.path(key), 1))
+        await self.disk.call(partial(self._move, self._quarantine / key, self.path(key), 1))
 
     async def aside(self, key: str) -> tuple[File, int]:
         """Return the key's quarantined file and its size."""
-        return File(self._aside / key, self.disk), (await self.disk.call((self._aside / key).stat)).st_size
+        return File(self._quarantine / key, self.disk), (await self.disk.call((self._quarantine / key).stat)).st_size
 
     def _move(self, source: Path, target: Path, sign: int) -> None:
         target.parent.mkdir(exist_ok=True)
@@ -477,18 +481,18 @@ class FilesystemStore:
         with suppress(FileNotFoundError):  # deleted, or moved by another gateway
             self._count(sign * source.rename(target).stat().st_size)
         fsync_directory(target.parent)
-        self._look_aside()
+        self._scan_quarantine()
 
-    def _look_aside(self) -> None:
+    def _scan_quarantine(self) -> None:
         """Update `damaged` from the quarantine directory.
 
         A key that has a regular file again is left out: another gateway or an operator has replaced its data.
         """
-        aside = (file.name for file in self._aside.glob("*") if is_key(file.name))
+        aside = (file.name for file in self._quarantine.glob("*") if is_key(file.name))
         self.damaged = {key for key in aside if key in self._writing or not self.exists(key)}
 
-    def _remove_aside(self, key: str) -> None:
-        (self._aside / key).unlink(missing_ok=True)
+    def _remove_quarantined(self, key: str) -> None:
+        (self._quarantine / key).unlink(missing_ok=True)
         self.damaged = self.damaged - {key}
 
     async def delete(self, key: str) -> None:
@@ -507,7 +511,7 @@ class FilesystemStore:
         """Delete the key's files, and update `used_bytes` in this thread, because the caller may have timed out."""
         path = self.path(key)
         is_counted = is_own(key) and key not in self._discarding
-        self._remove_aside(key)
+        self._remove_quarantined(key)
         if self.is_shared:
             (self._incoming / key).unlink(missing_ok=True)
         try:

@@ -40,7 +40,7 @@ class Digest:
         with self._lock:
             self._waiting.append((batch, done))
             if len(self._waiting) == 1:
-                _THREADS.submit(self._take_next)
+                _THREADS.submit(self._hash_queued)
         return done
 
     def update(self, batch: list[bytes]) -> None:
@@ -48,7 +48,7 @@ class Digest:
         for piece in batch:
             self._hash.update(piece)
 
-    def _take_next(self) -> None:
+    def _hash_queued(self) -> None:
         """Hash several queued batches, then yield the thread to other streams. Taking several at once keeps a single
         stream on its CPU core.
         """
@@ -61,7 +61,7 @@ class Digest:
             done.set_result(None)
             if is_last:
                 return
-        _THREADS.submit(self._take_next)
+        _THREADS.submit(self._hash_queued)
 
     def hexdigest(self) -> str:
         return self._hash.hexdigest()

@@ -59,8 +59,8 @@ class Part:
         self.size += len(piece)
 
     def _add(self, piece: bytes) -> None:
-        for one in self._hashes.values():
-            one.update(piece)
+        for digest in self._hashes.values():
+            digest.update(piece)
         with self._lock:
             if self._directory is None:
                 self._pieces.append(piece)
@@ -143,29 +143,29 @@ class PartMemory:
         self._waiting.setdefault(caller, deque()).append((size, turn))
         self._serve()
         try:
-            room = await turn
+            budget = await turn
         except asyncio.CancelledError:
             if not turn.cancelled() and turn.exception() is None:
                 self._give_back(turn.result(), caller, size)
             self._serve()
             raise
-        directory = self._place() if room is self._files else None
-        return Part(directory, algorithms, partial(self._give_back, room, caller, size))
+        directory = self._buffer_directory() if budget is self._files else None
+        return Part(directory, algorithms, partial(self._give_back, budget, caller, size))
 
-    def _give_back(self, room: Shares, caller: str, size: int) -> None:
-        room.give_back(caller, size)
-        if room is self._files:
+    def _give_back(self, budget: Shares, caller: str, size: int) -> None:
+        budget.give_back(caller, size)
+        if budget is self._files:
             self._files_bytes -= size
         self._serve()
 
     def _serve(self) -> None:
-        while (caller := next(filter(self._served, self._waiting), None)) is not None:
+        while (caller := next(filter(self._try_allocate, self._waiting), None)) is not None:
             queue = self._waiting.pop(caller)
             queue.popleft()
             if queue:
                 self._waiting[caller] = queue
 
-    def _served(self, caller: str) -> bool:
+    def _try_allocate(self, caller: str) -> bool:
         """Try to allocate space for the caller's first waiting part. Return whether its wait has ended, which includes
         failure and cancellation.
         """
@@ -180,16 +180,17 @@ class PartMemory:
             self._files_bytes += size
             turn.set_result(self._files)
         elif size > self._memory.total and not self._files_bytes:
-            cause = f"free {size + self._free_min_bytes} bytes in {self._place()}, or raise limits.s3_memory_max_bytes"
+            needed = size + self._free_min_bytes
+            cause = f"free {needed} bytes in {self._buffer_directory()}, or raise limits.s3_memory_max_bytes"
             turn.set_exception(StorageFull("this gateway has no room to buffer so large an upload", cause=cause))
         return turn.done()
 
-    def _place(self) -> Path:
+    def _buffer_directory(self) -> Path:
         return self._directory or Path(tempfile.gettempdir())
 
     def _disk_bytes(self) -> int:
         try:
-            return shutil.disk_usage(self._place()).free - self._free_min_bytes
+            return shutil.disk_usage(self._buffer_directory()).free - self._free_min_bytes
         except OSError:
             return 0
 

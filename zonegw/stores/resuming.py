@@ -14,20 +14,20 @@ async def resumed(
     Raises DataUnavailable after `failures_max` consecutive failures without progress. A failure before the first piece
     is raised at once, because the connection has already retried it.
     """
-    at = start
+    offset = start
     failures = 0
-    while at < end:
-        before = at
+    while offset < end:
+        before = offset
         try:
-            async with aclosing(read(at)) as pieces:
+            async with aclosing(read(offset)) as pieces:
                 async for piece in pieces:
-                    if len(piece) > end - at:
+                    if len(piece) > end - offset:
                         raise DataUnavailable(f"store {store} sent more bytes than were requested")
-                    at += len(piece)
+                    offset += len(piece)
                     yield piece
-            if at < end:
+            if offset < end:
                 raise DataUnavailable(f"store {store} sent fewer bytes than the image has")
         except DataUnavailable:
-            failures = failures + 1 if at == before else 0
-            if at == start or failures >= failures_max:
+            failures = failures + 1 if offset == before else 0
+            if offset == start or failures >= failures_max:
                 raise

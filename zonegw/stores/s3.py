@@ -112,17 +112,17 @@ class S3Store:
 
         The next part is received while earlier parts are being sent.
         """
-        places = asyncio.Semaphore(self._limits.s3_parts_at_once_max)
+        slots = asyncio.Semaphore(self._limits.s3_parts_at_once_max)
         tasks: list[asyncio.Task[str]] = []
 
         def sent(part: Part, _task: object) -> None:
             part.close()
-            places.release()
+            slots.release()
 
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    await places.acquire()
+                    await slots.acquire()
                     params = {"partNumber": str(len(tasks) + 1), "uploadId": upload}
                     tasks.append(group.create_task(self._put(key, part, params)))
                     tasks[-1].add_done_callback(partial(sent, part))
@@ -139,8 +139,8 @@ class S3Store:
         body = Body(part, self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         md5 = b64encode(part.digest("md5")).decode()
         headers = {"Content-Length": str(part.size), "Content-MD5": md5, SHA256: part.digest("sha256").hex()}
-        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body, attempts=attempts) as answer:
-            return answer.headers["ETag"]
+        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body, attempts=attempts) as response:
+            return response.headers["ETag"]
 
     async def _complete(self, key: str, upload: str, tags: list[str], size: int, attempts: int | None = None) -> None:
         rows = "".join(
@@ -165,13 +165,13 @@ class S3Store:
         return self._s3.read(key, start, end)
 
     async def glance_names(self, url: str) -> list[str]:
-        found = re.fullmatch(r"s3(?:\+https?)?://(.+)/([^/]+)/([^/]+)", url)
+        match = re.fullmatch(r"s3(?:\+https?)?://(.+)/([^/]+)/([^/]+)", url)
         config = self._config
-        if found is None or found[2] != config.bucket or not is_plain(found[3]):
+        if match is None or match[2] != config.bucket or not is_plain(match[3]):
             return []
-        service = f"{config.bucket}.{found[1]}" if config.virtual_hosted else found[1]
-        theirs, ours = (re.sub(r"^https?://|:(80|443)$", "", one.lower()) for one in (service, config.endpoint))
-        return [found[3]] if theirs == ours else []
+        service = f"{config.bucket}.{match[1]}" if config.virtual_hosted else match[1]
+        theirs, ours = (re.sub(r"^https?://|:(80|443)$", "", address.lower()) for address in (service, config.endpoint))
+        return [match[3]] if theirs == ours else []
 
     async def foreign_names(self) -> list[str]:
         return [name async for name, _, _ in self.names() if is_plain(name)]

@@ -27,7 +27,7 @@ SHA256 = "x-amz-content-sha256"
 # Error codes of a full bucket in Swift, Ceph and MinIO; AWS has none.
 FULL = re.compile(r"<Code>(?:EntityTooLarge|QuotaExceeded|\w*StorageFull|InsufficientStorage)</Code>")
 # Error codes after which a retry may succeed, whatever their status.
-_AGAIN = re.compile(
+_RETRYABLE = re.compile(
     r"<Code>(?:SlowDown\w*|Throttl\w*|InternalError|ServiceUnavailable|RequestTimeout|OperationAborted|IncompleteBody"
     r"|BadDigest|XAmzContentSHA256Mismatch)</Code>"
 )
@@ -55,12 +55,12 @@ class S3Connection(Connection):
         """
         text = (await self.document(request, attempts)).strip()
         with self.translated():
-            found = ElementTree.fromstring(text) if text or not request.also else ElementTree.Element(root)
-            if not found.tag.rpartition("}")[2].startswith(root):
-                raise ValueError(f"<{found.tag}> is no answer of S3: check `endpoint` and `virtual_hosted`")
-            return found
+            element = ElementTree.fromstring(text) if text or not request.also else ElementTree.Element(root)
+            if not element.tag.rpartition("}")[2].startswith(root):
+                raise ValueError(f"<{element.tag}> is no answer of S3: check `endpoint` and `virtual_hosted`")
+            return element
 
-    async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
+    async def _send_authorized(self, request: Request) -> aiohttp.ClientResponse:
         config = self._config
         endpoint = URL(self._config.endpoint)
         credentials = {}
@@ -74,9 +74,9 @@ class S3Connection(Connection):
             now = datetime.now(UTC)
             credentials = signed(request.method, host, path, request.query, config, now, sha256, request.headers)
         base = f"{endpoint.origin()}{quote(bucket)}"
-        answer = await self._send(request, base, credentials, proxy=proxy_for(endpoint))
-        self.has_seen_marker |= answer.headers.get("x-amz-delete-marker") == "true"
-        return answer
+        response = await self._send(request, base, credentials, proxy=proxy_for(endpoint))
+        self.has_seen_marker |= response.headers.get("x-amz-delete-marker") == "true"
+        return response
 
     def _is_failure(self, body: bytes) -> bool:
         """Return whether the body is an XML error. S3 sends status 200 before it joins an upload's parts, which may
@@ -84,21 +84,21 @@ class S3Connection(Connection):
         """
         return re.match(rb"\s*+(?:<\?[^>]*+>\s*+)?<Error[ >]", body) is not None
 
-    def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
+    def _explain_error(self, response: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
         details = [" ".join(pair) for pair in re.findall(r"<(Code|Message|Endpoint|RequestId)>([^<]{1,200})<", text)]
-        if (region := answer.headers.get("x-amz-bucket-region")) not in (None, self._config.region):
+        if (region := response.headers.get("x-amz-bucket-region")) not in (None, self._config.region):
             details.append(f"the bucket's region is {region}")
-        if answer.status == 403 and (answer.method == "HEAD" or "<Code>AccessDenied<" in text):
-            details.append(f"the request needs {_permission(answer.method, answer.url.query)}")
-        cause = " · ".join([f"S3 answered {answer.status}", *details])
+        if response.status == 403 and (response.method == "HEAD" or "<Code>AccessDenied<" in text):
+            details.append(f"the request needs {_permission(response.method, response.url.query)}")
+        cause = " · ".join([f"S3 answered {response.status}", *details])
         if "<Code>NoSuchBucket<" in text:  # its 404 must not count as that of an object
             advice = f"create the bucket {self._config.bucket}, or correct its name, `endpoint` or `virtual_hosted`"
             return 400, f"{cause}; {advice}"
         if FULL.search(text):
             return 507, cause
-        if _AGAIN.search(text):
+        if _RETRYABLE.search(text):
             return 503, cause
-        return answer.status, cause
+        return response.status, cause
 
 
 def _permission(method: str, query: Mapping[str, str]) -> str:
@@ -125,10 +125,10 @@ def signed(
     Amazon S3 and Ceph refuse a request whose `Content-MD5` or `Content-Type` is not signed.
     """
     signer = S3SigV4Auth(Credentials(config.access_key, secret(config.secret_key_file)), "s3", config.region)
-    at = now.strftime(SIGV4_TIMESTAMP)
-    sent = {**(headers or {}), "host": host, SHA256: sha256, "x-amz-date": at}
+    timestamp = now.strftime(SIGV4_TIMESTAMP)
+    sent = {**(headers or {}), "host": host, SHA256: sha256, "x-amz-date": timestamp}
     request = AWSRequest(method, f"//{host}{quote(path)}?{query}", sent)
-    request.context["timestamp"] = at
+    request.context["timestamp"] = timestamp
     # These are the steps of `add_auth`, which would read the body again for its digest.
     signature = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
     names = signer.signed_headers(signer.headers_to_sign(request))

@@ -17,26 +17,26 @@ async def why_kept(s3: S3Connection, bucket: str) -> str | None:
     Raises DataUnavailable.
     """
 
-    async def asked(name: str, root: str) -> Element:
+    async def get_setting(name: str, root: str) -> Element:
         return await s3.xml(Request("GET", "", params={name: ""}, also=_UNKNOWN), root, attempts=2)
 
-    async def setting(name: str, root: str) -> Element:
+    async def get_optional(name: str, root: str) -> Element:
         try:
-            return await asked(name, root)
+            return await get_setting(name, root)
         except DataUnavailable:  # a failure here must not hide that versioning is on
             return Element(root)
 
-    state = (await asked("versioning", "Versioning")).findtext("{*}Status")
+    state = (await get_setting("versioning", "Versioning")).findtext("{*}Status")
     if not (state or s3.has_seen_marker):  # the health check's delete reveals versioning without extra permissions
         return None
     reasons = []
-    if not any(map(_expires_all, (await setting("lifecycle", "Lifecycle")).iterfind("{*}Rule"))):
+    if not any(map(_expires_all, (await get_optional("lifecycle", "Lifecycle")).iterfind("{*}Rule"))):
         kept = "is suspended, but data from before that stay" if state == "Suspended" else "keeps all data"
         reasons.append(
             f"versioning of bucket {bucket} {kept} after their deletion: add a lifecycle rule for the whole bucket "
             "with NoncurrentVersionExpiration, and allow s3:GetLifecycleConfiguration so that the gateway sees it"
         )
-    if (await setting("object-lock", "ObjectLock")).find("{*}Rule/{*}DefaultRetention") is not None:
+    if (await get_optional("object-lock", "ObjectLock")).find("{*}Rule/{*}DefaultRetention") is not None:
         reasons.append(
             f"object lock of bucket {bucket} keeps deleted data until their retention ends: "
             "remove its default retention, unless that is wanted"

@@ -28,8 +28,8 @@ class Body:
         self.begun = False
         self.problem: Exception | None = None
         self.watch: asyncio.Timeout | None = None
-        self._left_alone = asyncio.Event()
-        self._left_alone.set()
+        self._not_reading = asyncio.Event()
+        self._not_reading.set()
 
     @property
     def is_spent(self) -> bool:
@@ -67,18 +67,18 @@ class Body:
             self.watch.reschedule(asyncio.get_running_loop().time() + self._end_s)
 
     async def _next(self, pieces: AsyncIterator[bytes]) -> bytes | None:
-        self._left_alone.clear()
+        self._not_reading.clear()
         try:
             return await anext(pieces, None)
         except Exception as error:
             self.problem = error
             raise
         finally:
-            self._left_alone.set()
+            self._not_reading.set()
 
     async def left_alone(self) -> None:
         """Wait until aiohttp no longer reads the stream: it may do so for a moment after the request has ended."""
-        await self._left_alone.wait()
+        await self._not_reading.wait()
 
 
 class _Payload(aiohttp.Payload):
@@ -137,8 +137,8 @@ class Pieces:
         self._held = b""
         self.announced = size is not None
 
-    def left(self, most: int) -> int:
-        return most if self._size is None else min(most, self._size - self._taken)
+    def left(self, max_bytes: int) -> int:
+        return max_bytes if self._size is None else min(max_bytes, self._size - self._taken)
 
     async def next(self, size: int, *, until_pause: bool = False) -> AsyncGenerator[bytes]:
         """Yield the next `size` bytes, or fewer if the stream ends. With `until_pause`, also stop at an empty piece.

@@ -65,7 +65,7 @@ class SwiftStore:
     def path(self, key: str) -> Path | None:
         return None
 
-    def _place(self, key: str) -> tuple[str, str]:
+    def _locate(self, key: str) -> tuple[str, str]:
         """Return the Swift container and the object name under which `key` is stored."""
         name, suffix = split_place(key)
         return (f"{self._container}_{suffix}", name) if suffix else (self._container, key)
@@ -76,8 +76,8 @@ class SwiftStore:
         Glance may append the first characters of the object's name to the container's name. The URL doesn't name the
         account.
         """
-        found = re.fullmatch(rf"swift(?:\+\w+)?://.+/{re.escape(self._container)}(?:_([0-9a-f-]+))?/([^/]+)", url)
-        suffix, name = found.groups("") if found else ("", "")
+        match = re.fullmatch(rf"swift(?:\+\w+)?://.+/{re.escape(self._container)}(?:_([0-9a-f-]+))?/([^/]+)", url)
+        suffix, name = match.groups("") if match else ("", "")
         return [placed(name, suffix)] if is_plain(name) and name.lower().startswith(suffix) else []
 
     async def foreign_names(self) -> list[str]:
@@ -86,13 +86,13 @@ class SwiftStore:
         """
         containers = [self._container]
         with suppress(DataUnavailable):
-            found = await self._all_listed("", f"{self._container}_")
-            containers += [one for one in found if re.fullmatch(r"_[0-9a-f-]+", one.removeprefix(self._container))]
-        return [name for container in containers for name in await self._all_listed(container) if is_plain(name)]
+            listed = await self._list_all("", f"{self._container}_")
+            containers += [name for name in listed if re.fullmatch(r"_[0-9a-f-]+", name.removeprefix(self._container))]
+        return [name for container in containers for name in await self._list_all(container) if is_plain(name)]
 
-    async def _all_listed(self, container: str, prefix: str = "") -> list[str]:
+    async def _list_all(self, container: str, prefix: str = "") -> list[str]:
         names = [""]
-        while rows := await self._listed(container, prefix=prefix, marker=names[-1], limit=str(PAGE_NAMES)):
+        while rows := await self._list_page(container, prefix=prefix, marker=names[-1], limit=str(PAGE_NAMES)):
             if rows[-1].name <= names[-1]:
                 raise DataUnavailable(f"store {self.name} does not continue its list of objects")
             names += [row.name for row in rows]
@@ -111,9 +111,9 @@ class SwiftStore:
             pieces = Pieces(pausing if size is None else passing, size)
             if not await pieces.more():
                 await pieces.check_end()
-                await self._create(*self._place(key), _OCTETS)
+                await self._create(*self._locate(key), _OCTETS)
             elif size is not None and size <= segment_bytes:
-                await self._put(*self._place(key), pieces, size)
+                await self._put(*self._locate(key), pieces, size)
             else:
                 await self._put_segments(key, pieces, segment_bytes)
         return digests.stored(key, self.name)
@@ -122,27 +122,27 @@ class SwiftStore:
         return BodyTooLarge(f"store {self.name} takes no image of this size (limits.swift_segments_max)")
 
     async def _put(
-        self, container: str, name: str, pieces: Pieces, most: int, until_pause: bool = False
+        self, container: str, name: str, pieces: Pieces, max_bytes: int, until_pause: bool = False
     ) -> dict[str, Any]:
-        """Write up to `most` bytes of `pieces` as one object, and return its entry for a large object's manifest."""
-        size = pieces.left(most)
+        """Write up to `max_bytes` of `pieces` as one object, and return its entry for a large object's manifest."""
+        size = pieces.left(max_bytes)
         waits = (self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         if size <= KEPT_MAX_BYTES:
             with await new_part(self._memory, pieces.next(size), size, "md5") as part:
                 size = part.size
                 md5 = part.digest("md5").hex()
                 headers = _OCTETS | {"Content-Length": str(size), "ETag": md5}
-                found = await self._create(container, name, headers, Body(part, *waits))
+                etag = await self._create(container, name, headers, Body(part, *waits))
         else:
             digests = Digests()
             headers = _OCTETS | ({"Content-Length": str(size)} if pieces.announced else {})
             stream = digests.passing(pieces.next(size, until_pause=until_pause))
-            found = await self._create(container, name, headers, Body(stream, *waits))
+            etag = await self._create(container, name, headers, Body(stream, *waits))
             size = digests.size
             md5 = digests.md5
-        if found != md5:
+        if etag != md5:
             raise DataUnavailable(
-                f"store {self.name} stored other data than were sent (md5 {found}): they are discarded"
+                f"store {self.name} stored other data than were sent (md5 {etag}): they are discarded"
             )
         return {"path": f"/{container}/{name}", "etag": md5, "size_bytes": size}
 
@@ -157,10 +157,10 @@ class SwiftStore:
         await pieces.check_end()
         manifest = json.dumps(rows).encode()
         params = {"multipart-manifest": "put"}
-        found = await self._create(*self._place(key), _OCTETS, params=params, data=manifest)
+        etag = await self._create(*self._locate(key), _OCTETS, params=params, data=manifest)
         as_plain_object = hashlib.md5(manifest, usedforsecurity=False).hexdigest()
-        if found == as_plain_object and await self.size(key) != sum(row["size_bytes"] for row in rows):
-            await self._remove("/".join(self._place(key)))
+        if etag == as_plain_object and await self.size(key) != sum(row["size_bytes"] for row in rows):
+            await self._remove("/".join(self._locate(key)))
             raise DataUnavailable(f"store {self.name} can't join segments", cause="add `slo` to Swift's pipeline")
 
     async def _create(
@@ -180,10 +180,10 @@ class SwiftStore:
         """
         put = partial(self._swift.ask, "PUT", attempts=attempts)
         for _ in range(2):
-            async with put(f"{container}/{name}", headers=headers, body=body, also=(404, *also), **more) as answer:
-                if answer.status != 404:
-                    return None if answer.status in also else answer.headers.get("ETag", "").strip('"')
-                answer.close()
+            async with put(f"{container}/{name}", headers=headers, body=body, also=(404, *also), **more) as response:
+                if response.status != 404:
+                    return None if response.status in also else response.headers.get("ETag", "").strip('"')
+                response.close()
             async with put(container):
                 if body is not None and body.is_spent:
                     break
@@ -192,10 +192,10 @@ class SwiftStore:
     # Reading.
 
     async def size(self, key: str) -> int | None:
-        return await self._swift.size("/".join(self._place(key)))
+        return await self._swift.size("/".join(self._locate(key)))
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        return self._swift.read("/".join(self._place(key)), start, end)
+        return self._swift.read("/".join(self._locate(key)), start, end)
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         """Yield name, size and Unix time of each complete object whose name starts with `prefix`.
@@ -203,7 +203,7 @@ class SwiftStore:
         Swift's listings lag, so call `size` before treating an object as missing or corrupt. Raises DataUnavailable.
         """
         marker = ""
-        while rows := await self._listed(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
+        while rows := await self._list_page(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
             if rows[-1].name <= marker:
                 raise DataUnavailable(f"store {self.name} does not continue its list of objects")
             with self._swift.translated():
@@ -214,7 +214,7 @@ class SwiftStore:
                         yield row.name, size, unix_time(row.last_modified)
             marker = rows[-1].name
 
-    async def _listed(self, container: str, **params: str) -> list[_Listed]:
+    async def _list_page(self, container: str, **params: str) -> list[_Listed]:
         text = await self._swift.document(Request("GET", container, params=params | {"format": "json"}, also=(404,)))
         try:
             return msgspec.json.decode(text or b"[]", type=list[_Listed])
@@ -228,7 +228,7 @@ class SwiftStore:
 
         In this order, an interruption leaves nothing readable, and a retry still finds the segments by the key.
         """
-        container, name = self._place(key)
+        container, name = self._locate(key)
         await self._remove(f"{container}/{name}")
         await self._remove_segments(self._segments, f"{key}/", 8, range(self._limits.swift_segments_max))
         if _is_uuid(name):
@@ -243,7 +243,7 @@ class SwiftStore:
         # Other names are left out, or a wrong list would get other images' data deleted.
         is_segment = re.compile(rf"{re.escape(prefix)}[0-9]{{{digits}}}").fullmatch
         listed = {
-            int(row.name[-digits:]) for row in await self._listed(container, prefix=prefix) if is_segment(row.name)
+            int(row.name[-digits:]) for row in await self._list_page(container, prefix=prefix) if is_segment(row.name)
         }
         end = min(max(listed, default=numbers.start - 1) + 1, numbers.stop)
         while end in numbers and await self._exists(f"{container}/{prefix}{end:0{digits}}"):
@@ -252,8 +252,8 @@ class SwiftStore:
             await self._remove(f"{container}/{prefix}{number:0{digits}}")
 
     async def _exists(self, path: str) -> bool:
-        async with self._swift.ask("HEAD", path, also=(404,)) as answer:
-            return answer.status != 404
+        async with self._swift.ask("HEAD", path, also=(404,)) as response:
+            return response.status != 404
 
     async def _remove(self, path: str) -> None:
         await self._swift.document(Request("DELETE", path, also=(404,)))
@@ -269,13 +269,13 @@ class SwiftStore:
             etag = await self._create(container, PROBE, _OCTETS | {"ETag": "0" * 32}, also=(422,), attempts=2)
             if etag is not None:
                 await self._remove(f"{container}/{PROBE}")
-            await self._listed(container, prefix=PROBE)
+            await self._list_page(container, prefix=PROBE)
 
     async def space_kept(self) -> str | None:
         reasons = []
         for container in (self._container, self._segments):
-            async with self._swift.ask("HEAD", container, also=(404,), attempts=1) as answer:
-                if reason := _versioning(answer.headers):
+            async with self._swift.ask("HEAD", container, also=(404,), attempts=1) as response:
+                if reason := _versioning(response.headers):
                     reasons.append(f"versioning of container {container} {reason}")
         return "; ".join(reasons) or None
 
@@ -287,12 +287,12 @@ class SwiftStore:
             return False
 
     async def properties(self) -> dict[str, Any]:
-        found: dict[str, Any] = {"container": self._container}
-        async with self._swift.ask("HEAD", self._container, also=(404,)) as answer:
+        properties: dict[str, Any] = {"container": self._container}
+        async with self._swift.ask("HEAD", self._container, also=(404,)) as response:
             for name, header in (("used_bytes", "Bytes-Used"), ("quota_bytes", "Meta-Quota-Bytes")):
-                if value := answer.headers.get(f"X-Container-{header}"):
-                    found[name] = int(value)
-        return found
+                if value := response.headers.get(f"X-Container-{header}"):
+                    properties[name] = int(value)
+        return properties
 
     async def close(self) -> None:
         await self._swift.close()

@@ -61,13 +61,13 @@ class V1:
     async def __call__(self, http: aiohttp.ClientSession) -> Access:
         config = self._config
         headers = {"X-Auth-User": config.user, "X-Auth-Key": secret(config.password_file)}
-        async with http.get(config.auth_url, headers=headers, allow_redirects=False) as answer:
-            _check(answer, "the login")
-            url = answer.headers.get("X-Storage-Url")
-            token = answer.headers.get("X-Auth-Token")
+        async with http.get(config.auth_url, headers=headers, allow_redirects=False) as response:
+            _check(response, "the login")
+            url = response.headers.get("X-Storage-Url")
+            token = response.headers.get("X-Auth-Token")
             if url is None or token is None:
                 raise DataUnavailable(REFUSED, cause=f"{config.auth_url} sent no X-Storage-Url and X-Auth-Token")
-            left = answer.headers.get("X-Auth-Token-Expires", "")
+            left = response.headers.get("X-Auth-Token-Expires", "")
         return Access(config.url or url, token, float(left) if left.isdigit() else None)
 
 
@@ -102,13 +102,13 @@ class V3:
         raise DataUnavailable(REFUSED, cause=f"Keystone's catalogue names no {wanted}")
 
 
-def _check(answer: aiohttp.ClientResponse, who: str) -> None:
-    if answer.status in (401, 403):
-        raise PermissionError(f"{who} refuses these credentials ({answer.status})")
-    if answer.status in TRANSIENT:
-        raise Temporary(REFUSED, cause=f"{who} answered {answer.status}")
-    if answer.status not in (200, 201, 204):
-        raise DataUnavailable(REFUSED, cause=f"{who} answered {answer.status}")
+def _check(response: aiohttp.ClientResponse, service: str) -> None:
+    if response.status in (401, 403):
+        raise PermissionError(f"{service} refuses these credentials ({response.status})")
+    if response.status in TRANSIENT:
+        raise Temporary(REFUSED, cause=f"{service} answered {response.status}")
+    if response.status not in (200, 201, 204):
+        raise DataUnavailable(REFUSED, cause=f"{service} answered {response.status}")
 
 
 def _left_s(expires_at: str | None) -> float | None:

@@ -29,39 +29,39 @@ class SwiftConnection(Connection):
         self._access: Access | None = None
         self._until = 0.0
         self._logging_in = asyncio.Lock()
-        self._complained = False
+        self._has_logged_refusal = False
 
-    async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
+    async def _send_authorized(self, request: Request) -> aiohttp.ClientResponse:
         """Send the request with a token. If Swift refuses a cached token, log in again and resend once, if possible."""
         before = self._access
-        answer = await self._once(request)
-        if answer.status != 401 or before is None:
-            return answer
+        response = await self._send_once(request)
+        if response.status != 401 or before is None:
+            return response
         if self._access is before:
             self._access = None
         if not request.is_repeatable():
-            return answer
-        answer.close()
-        return await self._once(request)
+            return response
+        response.close()
+        return await self._send_once(request)
 
-    async def _once(self, request: Request) -> aiohttp.ClientResponse:
-        access = await self._logged_in()
+    async def _send_once(self, request: Request) -> aiohttp.ClientResponse:
+        access = await self._ensure_login()
         token = {} if access.token is None else {"X-Auth-Token": access.token}
         return await self._send(request, str(URL(access.url)), token, expect100=request.body is not None)
 
-    def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
+    def _explain_error(self, response: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
         """Return the HTTP status to treat an error response as, and a description for operators.
 
         The description includes the transaction ID, which identifies the request in Swift's logs.
         """
-        answered = f"{answer.status} {text}".strip()
-        transaction = answer.headers.get("X-Trans-Id", "unknown")
-        status = 503 if answer.status == 422 else answer.status  # 422: the data were corrupted in transit, so retry
-        return status, f"Swift answered {answered} (transaction {transaction})"
+        summary = f"{response.status} {text}".strip()
+        transaction = response.headers.get("X-Trans-Id", "unknown")
+        status = 503 if response.status == 422 else response.status  # 422: the data were corrupted in transit, so retry
+        return status, f"Swift answered {summary} (transaction {transaction})"
 
     # Logging in.
 
-    async def _logged_in(self) -> Access:
+    async def _ensure_login(self) -> Access:
         async with self._logging_in:
             if self._access is None or time.monotonic() > self._until:
                 self._access = await self._log_in()
@@ -73,11 +73,11 @@ class SwiftConnection(Connection):
         try:
             access = await self._login(self._http())
         except PermissionError as error:
-            if not self._complained:
+            if not self._has_logged_refusal:
                 logger.error(
                     "store %s: %s; correct the credentials in zonegw.toml or in the secret's file", self._name, error
                 )
-            self._complained = True
+            self._has_logged_refusal = True
             raise
-        self._complained = False
+        self._has_logged_refusal = False
         return access

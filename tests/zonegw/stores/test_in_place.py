@@ -90,7 +90,7 @@ def site(tmp_path_factory, ceph, swift_server, users, seaweed_server):
 
     async def remains(own, url):
         *_, container, name = url.removesuffix("/snap").split("/")
-        rows = [row.name for row in await own.get("swift")._listed(container)] if url.startswith("swift") else []
+        rows = [row.name for row in await own.get("swift")._list_page(container)] if url.startswith("swift") else []
         rows += [*map(str, base.rglob("*")), *ceph.objects(pool), *await seaweed_server.names("glance")]
         return [row for row in rows if name in row]
 

@@ -84,7 +84,7 @@ class Connection:
         except OSError as error:
             if error.errno == errno.ESHUTDOWN:  # this connection is on the cluster's blocklist
                 self.disconnect()
-            raise self._translated(error) from error
+            raise self._translate_error(error) from error
         except DataUnavailable:  # the deadline has passed
             self.failed.set()
             raise
@@ -104,15 +104,15 @@ class Connection:
             await self.use(image, image.open)
             yield image
         finally:
-            await self._briefly(self._closes.start(image.users.end, self._limits.store_idle_max_s))
+            await self._wait_briefly(self._closes.start(image.users.end, self._limits.store_idle_max_s))
 
-    async def _briefly(self, call: Call[None]) -> None:
+    async def _wait_briefly(self, call: Call[None]) -> None:
         if not self._threads.problem:
             with suppress(TimeoutError, DataUnavailable):
                 async with asyncio.timeout(self._limits.store_probe_max_s):
                     await self._threads.outcome(call)
 
-    def _translated(self, error: OSError) -> GatewayError:
+    def _translate_error(self, error: OSError) -> GatewayError:
         if error.errno == errno.ENOENT and not error.filename2:
             return NotFound("the image's data are gone")
         self.failed.set()
@@ -125,7 +125,7 @@ class Connection:
 
     def _unavailable(self, error: OSError) -> DataUnavailable:
         config = self._config
-        what = "can't be used now"
+        problem = "can't be used now"
         pool = error.filename2 or self._config.pool
         cause = f"pool {pool}: {error.filename or 'librbd'}: {error.strerror}"
         if error.filename == "rados_conf_read_file":
@@ -133,7 +133,7 @@ class Connection:
         elif isinstance(error, TimeoutError):
             return StoreAway(f"store {config.name} can't be reached", cause=cause)
         elif isinstance(error, PermissionError):
-            what = "denies access to this gateway"
+            problem = "denies access to this gateway"
             cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={pool}`"
         elif error.filename == "rados_connect" and error.errno == errno.EIO:
             cause += f"; the keyring of client.{config.user} is damaged, or librbd is too old for its key (aes256k)"
@@ -145,7 +145,7 @@ class Connection:
                 cause += ", which Ceph's settings name for new RBD images"
         elif error.filename == "rados_write" and error.errno == errno.EOPNOTSUPP:
             cause += "; an erasure-coded pool can only be a data pool, and needs `allow_ec_overwrites`"
-        return DataUnavailable(f"store {config.name} {what}", cause=cause)
+        return DataUnavailable(f"store {config.name} {problem}", cause=cause)
 
     def disconnect(self) -> Call[None]:
         """Close the connection in the background, so that the next call rereads the configuration and the keyring.
@@ -162,6 +162,6 @@ class Connection:
         return self._closes.start(end, self._limits.store_idle_max_s)
 
     async def close(self) -> None:
-        await self._briefly(self.disconnect())
+        await self._wait_briefly(self.disconnect())
         for lane in (self._threads.shared, self.writes, self.probes, self.purges, self._connects, self._closes):
             lane.end()

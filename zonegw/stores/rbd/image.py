@@ -116,32 +116,32 @@ class Image:
         except PermissionError:
             with in_pool(self._pool.name_of(library().rbd_get_data_pool_id(self._handle))):
                 raise
-        self._check_there()
+        self._check_exists()
         return data
 
-    def _check_there(self) -> None:
+    def _check_exists(self) -> None:
         """Raise FileNotFoundError if the image or snapshot has been removed.
 
         Removed data read as zeros, and a handle learns of the removal late or never. Each read is therefore followed by
         this query to the cluster, the same that the kernel's client uses.
         """
         if self._snapshot is None:
-            is_there = self._pool.has_image(self._name)
+            exists = self._pool.has_image(self._name)
         else:
-            asked = self._snapshot_id.value.to_bytes(8, "little")
-            answer = create_string_buffer(1024)
+            request = self._snapshot_id.value.to_bytes(8, "little")
+            response = create_string_buffer(1024)
             size = library().rados_exec(
                 self._pool.handle,
                 b"rbd_header." + self._id,
                 b"rbd",
                 b"get_snapshot_name",
-                asked,
-                len(asked),
-                answer,
-                len(answer),
+                request,
+                len(request),
+                response,
+                len(response),
             )
-            is_there = answer.raw[4:size] == self._snapshot  # Ceph renames a snapshot when its removal starts
-        if not is_there:
+            exists = response.raw[4:size] == self._snapshot  # Ceph renames a snapshot when its removal starts
+        if not exists:
             raise OSError(errno.ENOENT, "the image was removed")
 
     # Writing.

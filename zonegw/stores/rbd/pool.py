@@ -131,7 +131,7 @@ class Pool:
     def try_writing(self) -> None:
         """Write and delete a probe object in each pool that a new image would use. Raises OSError if Ceph refuses."""
         self._prepare_trash()
-        _try_writing(self.handle)
+        _write_probe(self.handle)
         options = ["rbd_default_data_pool"]
         if self._features() & _JOURNALING:
             options.append("rbd_journal_pool")
@@ -145,12 +145,12 @@ class Pool:
             library().rados_ioctx_create(self._cluster, name.encode(), byref(handle))
             try:
                 library().rados_set_pool_full_try(handle)
-                _try_writing(handle)
+                _write_probe(handle)
             finally:
                 library().rados_ioctx_destroy(handle)
 
 
-def _try_writing(pool: c_void_p) -> None:
+def _write_probe(pool: c_void_p) -> None:
     library().rados_write(pool, _PROBE, b"?", 1, 1)  # not at 0: an erasure-coded pool must allow more than appends
     with ignoring(errno.ENOENT):  # another gateway may have removed the same probe
         library().rados_remove(pool, _PROBE)

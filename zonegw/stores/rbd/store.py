@@ -139,23 +139,25 @@ class RbdStore:
         """
         ceph = self._ceph
         name, _ = _source(key)
-        room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
-        with self._still_there("written"):
-            await ceph.call(partial(_create, name, room), ceph.writes)
+        capacity = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
+        with self._report_removal("written"):
+            await ceph.call(partial(_create, name, capacity), ceph.writes)
         async with ceph.image(name) as image:
-            taken, md5, sha512 = await self._fill(image, room, body)
-            if size not in (None, taken):
-                raise BadRequest(f"Size mismatch: {size} bytes were announced, {taken} came; nothing was kept of them")
-            with self._still_there("written"):
+            written, md5, sha512 = await self._fill(image, capacity, body)
+            if size not in (None, written):
+                raise BadRequest(
+                    f"Size mismatch: {size} bytes were announced, {written} came; nothing was kept of them"
+                )
+            with self._report_removal("written"):
                 await ceph.use(image, image.publish, ceph.writes)
-        return Stored(key, taken, md5, sha512, self.name)
+        return Stored(key, written, md5, sha512, self.name)
 
-    async def _fill(self, image: Image, room: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
-        """Write `body` to an image whose current size is `room`, and resize it to fit. Return size, md5 and sha512."""
+    async def _fill(self, image: Image, capacity: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
+        """Write `body` to an image of `capacity` bytes, and resize it to fit. Return size, md5 and sha512."""
         ceph = self._ceph
         md5 = Digest("md5")
         sha512 = Digest("sha512")
-        taken = 0
+        written = 0
         digesting: list[tuple[Future[None], Future[None]]] = []
 
         async def settle(left: int) -> None:
@@ -165,18 +167,18 @@ class RbdStore:
 
         with self._transfer() as writing:
             async for batch in batches(body, self._request_bytes):
-                start = taken
-                taken += sum(map(len, batch))
+                start = written
+                written += sum(map(len, batch))
                 digesting.append((sha512.add(batch), md5.add(batch)))
-                if taken > room:
-                    room = taken + min(taken, _GROWTH_MAX_BYTES)
-                    await ceph.use(image, partial(image.resize, room), ceph.writes)
+                if written > capacity:
+                    capacity = written + min(written, _GROWTH_MAX_BYTES)
+                    await ceph.use(image, partial(image.resize, capacity), ceph.writes)
                 writing.append(ceph.start(image.users, partial(image.write, start, batch), ceph.writes))
                 await settle(_REQUESTS_MAX - 1)
             await settle(0)
-        if room != taken:
-            await ceph.use(image, partial(image.resize, taken), ceph.writes)
-        return taken, md5.hexdigest(), sha512.hexdigest()
+        if capacity != written:
+            await ceph.use(image, partial(image.resize, written), ceph.writes)
+        return written, md5.hexdigest(), sha512.hexdigest()
 
     # Reading.
 
@@ -187,7 +189,7 @@ class RbdStore:
         ceph = self._ceph
         async with ceph.image(*_source(key)) as image:
             end = min(end, await ceph.use(image, image.size))
-            with self._transfer() as reading, self._still_there("read"):
+            with self._transfer() as reading, self._report_removal("read"):
                 while start < end or reading:
                     while start < end and len(reading) < _REQUESTS_MAX:
                         size = min(end - start, self._request_bytes(), self._limits.data_chunk_bytes)
@@ -196,7 +198,7 @@ class RbdStore:
                     yield await ceph.result(reading.popleft())
 
     @contextmanager
-    def _still_there(self, used: str) -> Iterator[None]:
+    def _report_removal(self, used: str) -> Iterator[None]:
         try:
             yield
         except NotFound:
@@ -205,8 +207,8 @@ class RbdStore:
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Yield name, size and creation time of each RBD image that gateways have written, even if it is unfinished."""
         for name in filter(is_key, await self._ceph.call(Pool.names)):
-            if found := await self._ceph.call(partial(_described, name)):
-                yield found
+            if entry := await self._ceph.call(partial(_describe, name)):
+                yield entry
 
     # Removal.
 
@@ -225,19 +227,19 @@ class RbdStore:
         """
         entries = await self._ceph.call(trash.entries)
         for image_id in self._kept.keys() - entries.keys():
-            self._note(image_id, None)
+            self._record_purge_result(image_id, None)
         for image_id, name in entries.items():
             if only in (None, name):
                 try:
                     purging = partial(trash.purge, image_id=image_id)
-                    self._note(image_id, await self._ceph.call(purging, self._ceph.purges, _PURGE_MAX_S))
+                    self._record_purge_result(image_id, await self._ceph.call(purging, self._ceph.purges, _PURGE_MAX_S))
                 except GatewayError as error:
                     if not await self.reachable():
                         raise
                     logger.warning("%s stays in the trash of store %s, will retry: %s", name, self.name, error)
-                    self._note(image_id, f"their removal fails: {error}")
+                    self._record_purge_result(image_id, f"their removal fails: {error}")
 
-    def _note(self, image_id: str, reason: str | None) -> None:
+    def _record_purge_result(self, image_id: str, reason: str | None) -> None:
         if self._kept.pop(image_id, None) != reason:
             self.recheck.set()
         if reason:
@@ -278,7 +280,7 @@ class RbdStore:
         try:
             await self._ceph.call(Pool.try_writing, self._ceph.probes)
             for name in sorted(self._ceph.denying):
-                await self._ceph.call(partial(_try_writing_if_there, name), self._ceph.probes)
+                await self._ceph.call(partial(_probe_pool_if_exists, name), self._ceph.probes)
                 self._ceph.denying.discard(name)
             if await self._ceph.call(Pool.mirror_misses_new_images, self._ceph.probes):
                 advice = f"add `journaling` to rbd_default_features of client.{self._user}"
@@ -299,9 +301,9 @@ class RbdStore:
         return True
 
     async def properties(self) -> dict[str, Any]:
-        found = {"pool": self._pool, "chunk_size": 1 << ORDER, "thin_provisioning": True}
+        properties = {"pool": self._pool, "chunk_size": 1 << ORDER, "thin_provisioning": True}
         in_trash = len(await self._ceph.call(trash.entries))
-        return found | {"fsid": self._ceph.fsid, "images_in_trash": in_trash}
+        return properties | {"fsid": self._ceph.fsid, "images_in_trash": in_trash}
 
     async def close(self) -> None:
         await self._ceph.close()
@@ -323,7 +325,7 @@ def _create(name: str, size: int, pool: Pool) -> None:
         image.mark()
 
 
-def _try_writing_if_there(name: str, pool: Pool) -> None:
+def _probe_pool_if_exists(name: str, pool: Pool) -> None:
     with ignoring(errno.ENOENT):
         pool.try_writing_to(name)
 
@@ -334,7 +336,7 @@ def _size(name: str, pool: Pool) -> int | None:
     return None
 
 
-def _described(name: str, pool: Pool) -> tuple[str, int, float] | None:
+def _describe(name: str, pool: Pool) -> tuple[str, int, float] | None:
     with ignoring(errno.ENOENT), opened(pool, name) as image:
         return (name, image.size(), image.created_s()) if image.is_marked() and not image.is_replica() else None
     return None

@@ -81,7 +81,7 @@ class StoreChecks:
             async with asyncio.timeout(self._wait_s):
                 await store.check()
         except TimeoutError:
-            return f"store {store.name} has not answered for {self._wait_s:g} s"
+            return f"store {store.name} has not responded for {self._wait_s:g} s"
         except GatewayError as error:
             return str(error)
         return None

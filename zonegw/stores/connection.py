@@ -155,9 +155,9 @@ class Connection(ABC):
     async def _read_range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
         async with self.ask("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as response:
             if response.status != 206:
-                raise DataUnavailable(f"store {self._name} has no data from byte {start} on ({response.status})")
+                raise DataUnavailable(f"store {self._name} has no data from byte {start} on (HTTP {response.status})")
             if not response.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
-                raise DataUnavailable(f"store {self._name} returned another range than the one from byte {start} on")
+                raise DataUnavailable(f"store {self._name} returned a wrong range for a read from byte {start}")
             async for piece in response.content.iter_any():
                 yield piece
 
@@ -226,14 +226,14 @@ class Connection(ABC):
         self.failed.set()
         if status in TRANSIENT:
             wait = response.headers.get("Retry-After", "")
-            return Temporary(f"{store} can't be used now", cause=cause, wait_s=float(wait) if wait.isdecimal() else 0)
+            return Temporary(f"{store} is unavailable", cause=cause, wait_s=float(wait) if wait.isdecimal() else 0)
         logger.warning("%s: %s", store, cause)
         if status in FULL:
             return StorageFull(f"{store} is full or over its quota; nothing was kept of this upload", cause=cause)
         if status in (401, 403):
             advice = "check the credentials and their permissions"
             return DataUnavailable(f"{store} denies access to this gateway", cause=f"{cause}; {advice}")
-        return DataUnavailable(f"{store} can't be used now", cause=cause)
+        return DataUnavailable(f"{store} is unavailable", cause=cause)
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:

@@ -193,7 +193,7 @@ class Disk:
         return await self.result(self.start(work, lane=lane, max_s=max_s))
 
     def _hang_error(self) -> DiskHangs:
-        return DiskHangs(f"{self._name} can't be used now", cause=f"its {self._medium} does not respond")
+        return DiskHangs(f"{self._name} is unavailable", cause=f"its {self._medium} does not respond")
 
 
 def _wake(woken: asyncio.Future[None]) -> None:

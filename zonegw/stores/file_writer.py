@@ -138,7 +138,7 @@ class FileWriter:
             if self._own_file is not None:
                 self._own_file.unlink(missing_ok=True)
         except OSError as error:
-            logger.error("%s is left of a failed upload and can't be removed: %s", self._own_file, error)
+            logger.error("the file %s of a failed upload can't be deleted: %s", self._own_file, error)
             if self._own_file == self._path:
                 self.leftover = self._path
         then()

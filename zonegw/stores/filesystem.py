@@ -318,7 +318,7 @@ class FilesystemStore:
         try:
             return self._size(key)
         except OSError as error:
-            logger.error("data %s in store %s can't be read: %s", key, self.name, error)
+            logger.error("the file of data key %s in store %s can't be read: %s", key, self.name, error)
             return None
 
     def _size(self, key: str) -> int | None:
@@ -335,7 +335,7 @@ class FilesystemStore:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
         await self._ensure_space(key, size or 0, measure=True)
         if key in self._discarding:
-            raise StoreAway(f"data store {self.name} has yet to remove an earlier attempt to write these data")
+            raise StoreAway(f"data store {self.name} is still cleaning up after an earlier attempt to write these data")
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
             raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
         self._writing.add(key)
@@ -396,7 +396,7 @@ class FilesystemStore:
             if error.errno in _FULL:
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
             if error.errno in _UNREACHABLE:
-                raise StoreAway(f"data store {self.name} can't be used now", cause=error) from error
+                raise StoreAway(f"data store {self.name} is unavailable", cause=error) from error
             logger.error("the disk of data store %s failed during an upload: %s", self.name, error)
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
@@ -407,7 +407,7 @@ class FilesystemStore:
         Without `measure`, free space is measured again only if the last measurement was too low.
         """
         if self.is_absent:
-            raise StoreAway(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
+            raise StoreAway(f"data store {self.name} is unavailable", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
         if measure or self.free_bytes < wanted:
             with self._translate_errors():
@@ -446,7 +446,7 @@ class FilesystemStore:
         if self.used_bytes + size > self.max_bytes:
             return "the data store's quota is used up (max_bytes, or limits.data_store_max_bytes); delete images"
         if self.free_bytes < size + self._disk_reserve_bytes:
-            return "the data store's disk is nearly full; delete images to make room"
+            return "the data store's disk is nearly full; delete images to free space"
         return None
 
     def problem(self) -> str | None:

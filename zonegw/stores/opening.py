@@ -32,4 +32,4 @@ def opened(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
         return S3Store(config, limits, user)
     if isinstance(config, RbdConfig):
         return RbdStore(config, limits)
-    raise AssertionError(f"{type(config).__name__} is no kind of store")
+    raise AssertionError(f"{type(config).__name__} is not a known type of data store")

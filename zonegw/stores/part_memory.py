@@ -182,7 +182,7 @@ class PartMemory:
         elif size > self._memory.total and not self._files_bytes:
             needed = size + self._free_min_bytes
             cause = f"free {needed} bytes in {self._buffer_directory()}, or raise limits.s3_memory_max_bytes"
-            turn.set_exception(StorageFull("this gateway has no room to buffer so large an upload", cause=cause))
+            turn.set_exception(StorageFull("this gateway has no free space to buffer such a large upload", cause=cause))
         return turn.done()
 
     def _buffer_directory(self) -> Path:
@@ -216,5 +216,5 @@ async def _at_most(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes
     async for piece in body:
         left -= len(piece)
         if left < 0:
-            raise BadRequest(f"Size mismatch: {size} bytes were announced, more came; nothing was kept of them")
+            raise BadRequest(f"Size mismatch: {size} bytes were announced, but more arrived; nothing was stored")
         yield piece

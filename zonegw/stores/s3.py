@@ -98,7 +98,7 @@ class S3Store:
         return await new_part(self._memory, pieces.next(wanted), wanted, "md5", "sha256")
 
     def _too_large(self) -> BodyTooLarge:
-        return BodyTooLarge(f"store {self.name} takes no image of this size (limits.s3_part_bytes, s3_parts_max)")
+        return BodyTooLarge(f"store {self.name} can't hold an image of this size (limits.s3_part_bytes, s3_parts_max)")
 
     async def _begin(self, key: str, attempts: int | None = None) -> tuple[str, str]:
         """Start a multipart upload. Return its ID, and the object key as the server has interpreted it."""
@@ -197,7 +197,9 @@ class S3Store:
                 return
             token = page.findtext("{*}NextContinuationToken")
             if not token or token == params.get("continuation-token"):
-                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+                raise DataUnavailable(
+                    f"store {self.name} returned a truncated object listing without a new continuation token"
+                )
             params["continuation-token"] = token
 
     # Removal.
@@ -229,7 +231,10 @@ class S3Store:
         upload, understood = await self._begin(key, attempts)
         if understood.lstrip("/") != key:  # listings would find neither this gateway's objects nor this upload
             await self._s3.document(Request("DELETE", key, params={"uploadId": upload}), attempts)
-            cause = f"S3 takes {key} for {understood!r:.200}: `endpoint` has the bucket, but `virtual_hosted` is false"
+            cause = (
+                f"S3 interprets the key {key} as {understood!r:.200}: "
+                "`endpoint` contains the bucket's name, but `virtual_hosted` is false"
+            )
             raise DataUnavailable(f"store {self.name} can't list its objects", cause=cause)
         with Part(None, ("md5", "sha256"), lambda: None) as part:
             # The plain upload comes first, because Swift keeps the parts of an object that a plain upload replaces.

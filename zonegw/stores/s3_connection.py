@@ -57,7 +57,7 @@ class S3Connection(Connection):
         with self.translated():
             element = ElementTree.fromstring(text) if text or not request.also else ElementTree.Element(root)
             if not element.tag.rpartition("}")[2].startswith(root):
-                raise ValueError(f"<{element.tag}> is no answer of S3: check `endpoint` and `virtual_hosted`")
+                raise ValueError(f"<{element.tag}> is not an S3 response: check `endpoint` and `virtual_hosted`")
             return element
 
     async def _send_authorized(self, request: Request) -> aiohttp.ClientResponse:
@@ -90,7 +90,7 @@ class S3Connection(Connection):
             details.append(f"the bucket's region is {region}")
         if response.status == 403 and (response.method == "HEAD" or "<Code>AccessDenied<" in text):
             details.append(f"the request needs {_permission(response.method, response.url.query)}")
-        cause = " · ".join([f"S3 answered {response.status}", *details])
+        cause = " · ".join([f"S3 returned {response.status}", *details])
         if "<Code>NoSuchBucket<" in text:  # its 404 must not count as that of an object
             advice = f"create the bucket {self._config.bucket}, or correct its name, `endpoint` or `virtual_hosted`"
             return 400, f"{cause}; {advice}"

@@ -16,4 +16,6 @@ def secret(path: Path | None) -> str:
     try:
         return decoded(path.read_bytes(), path).strip()
     except (OSError, ConfigError) as error:
-        raise DataUnavailable("a data store can't be used now", cause=f"secret in {path}: {error}") from error
+        raise DataUnavailable(
+            "a data store is unavailable", cause=f"its secret in {path} can't be read: {error}"
+        ) from error

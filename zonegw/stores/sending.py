@@ -97,7 +97,7 @@ class _Payload(aiohttp.Payload):
         return self._body.begun
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        raise TypeError("image data are no text")
+        raise TypeError("image data can't be decoded as text")
 
     async def write(self, writer: Any) -> None:
         transport = writer.transport
@@ -173,7 +173,7 @@ class Pieces:
             if or_pause:
                 break
         if self._size is not None and self._taken + len(self._held) > self._size:
-            raise BadRequest(f"Size mismatch: {self._size} bytes were announced, more came; nothing was kept of them")
+            raise BadRequest(f"Size mismatch: {self._size} bytes were announced, but more arrived; nothing was stored")
         return True
 
     async def check_end(self) -> None:
@@ -181,5 +181,5 @@ class Pieces:
         await self.more()
         if self._size not in (None, self._taken):
             raise BadRequest(
-                f"Size mismatch: {self._size} bytes were announced, {self._taken} came; nothing was kept of them"
+                f"Size mismatch: {self._size} bytes were announced, but {self._taken} arrived; nothing was stored"
             )

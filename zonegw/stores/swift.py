@@ -94,7 +94,7 @@ class SwiftStore:
         names = [""]
         while rows := await self._list_page(container, prefix=prefix, marker=names[-1], limit=str(PAGE_NAMES)):
             if rows[-1].name <= names[-1]:
-                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+                raise DataUnavailable(f"store {self.name} ignored the paging marker of an object listing")
             names += [row.name for row in rows]
         return names[1:]
 
@@ -119,7 +119,7 @@ class SwiftStore:
         return digests.stored(key, self.name)
 
     def _too_large(self) -> BodyTooLarge:
-        return BodyTooLarge(f"store {self.name} takes no image of this size (limits.swift_segments_max)")
+        return BodyTooLarge(f"store {self.name} can't hold an image of this size (limits.swift_segments_max)")
 
     async def _put(
         self, container: str, name: str, pieces: Pieces, max_bytes: int, until_pause: bool = False
@@ -142,7 +142,7 @@ class SwiftStore:
             md5 = digests.md5
         if etag != md5:
             raise DataUnavailable(
-                f"store {self.name} stored other data than were sent (md5 {etag}): they are discarded"
+                f"store {self.name} reports md5 {etag}, which differs from that of the sent data; they are discarded"
             )
         return {"path": f"/{container}/{name}", "etag": md5, "size_bytes": size}
 
@@ -187,7 +187,7 @@ class SwiftStore:
             async with put(container):
                 if body is not None and body.is_spent:
                     break
-        raise DataUnavailable(f"store {self.name} can't be used now", cause=f"the container {container} was missing")
+        raise DataUnavailable(f"store {self.name} is unavailable", cause=f"the container {container} was missing")
 
     # Reading.
 
@@ -205,7 +205,7 @@ class SwiftStore:
         marker = ""
         while rows := await self._list_page(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
             if rows[-1].name <= marker:
-                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+                raise DataUnavailable(f"store {self.name} ignored the paging marker of an object listing")
             with self._swift.translated():
                 for row in rows:
                     # A dynamic large object, as Glance writes them, is listed as empty.

@@ -106,9 +106,9 @@ def _check(response: aiohttp.ClientResponse, service: str) -> None:
     if response.status in (401, 403):
         raise PermissionError(f"{service} refuses these credentials ({response.status})")
     if response.status in TRANSIENT:
-        raise Temporary(REFUSED, cause=f"{service} answered {response.status}")
+        raise Temporary(REFUSED, cause=f"{service} returned HTTP {response.status}")
     if response.status not in (200, 201, 204):
-        raise DataUnavailable(REFUSED, cause=f"{service} answered {response.status}")
+        raise DataUnavailable(REFUSED, cause=f"{service} returned HTTP {response.status}")
 
 
 def _left_s(expires_at: str | None) -> float | None:

@@ -57,7 +57,7 @@ class SwiftConnection(Connection):
         summary = f"{response.status} {text}".strip()
         transaction = response.headers.get("X-Trans-Id", "unknown")
         status = 503 if response.status == 422 else response.status  # 422: the data were corrupted in transit, so retry
-        return status, f"Swift answered {summary} (transaction {transaction})"
+        return status, f"Swift returned {summary} (transaction {transaction})"
 
     # Logging in.
 

@@ -125,7 +125,7 @@ class Connection:
 
     def _unavailable(self, error: OSError) -> DataUnavailable:
         config = self._config
-        problem = "can't be used now"
+        problem = "is unavailable"
         pool = error.filename2 or self._config.pool
         cause = f"pool {pool}: {error.filename or 'librbd'}: {error.strerror}"
         if error.filename == "rados_conf_read_file":
@@ -134,9 +134,9 @@ class Connection:
             return StoreAway(f"store {config.name} can't be reached", cause=cause)
         elif isinstance(error, PermissionError):
             problem = "denies access to this gateway"
-            cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={pool}`"
+            cause += f"; check the keyring of client.{config.user}, and its capability `profile rbd pool={pool}`"
         elif error.filename == "rados_connect" and error.errno == errno.EIO:
-            cause += f"; the keyring of client.{config.user} is damaged, or librbd is too old for its key (aes256k)"
+            cause += f"; the keyring of client.{config.user} is corrupt, or librbd is too old for its key (aes256k)"
         elif error.filename == "rados_connect":
             cause += f"; check `mon host` in {config.ceph_conf}, and the keyring of client.{config.user}"
         elif error.filename == "rados_ioctx_create" and error.errno == errno.ENOENT:

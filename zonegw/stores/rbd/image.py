@@ -112,7 +112,7 @@ class Image:
         data: bytes = _new_bytes(None, size)
         try:
             if library().rbd_read(self._handle, start, size, data) != size:
-                raise OSError(errno.EIO, "the image has shrunk")
+                raise OSError(errno.EIO, "the RBD image has shrunk during the read")
         except PermissionError:
             with in_pool(self._pool.name_of(library().rbd_get_data_pool_id(self._handle))):
                 raise
@@ -142,7 +142,7 @@ class Image:
             )
             exists = response.raw[4:size] == self._snapshot  # Ceph renames a snapshot when its removal starts
         if not exists:
-            raise OSError(errno.ENOENT, "the image was removed")
+            raise OSError(errno.ENOENT, "the RBD image was removed during the read")
 
     # Writing.
 
@@ -173,7 +173,7 @@ class Image:
         lib.rbd_snap_protect(self._handle, SNAPSHOT.encode())
         with opened(self._pool, self._name, SNAPSHOT) as named:  # a handle still writes to an image in the trash
             if named._id != self._id:
-                raise OSError(errno.ENOENT, "the image was replaced")
+                raise OSError(errno.ENOENT, "the RBD image was replaced during the upload")
 
     def unpublish(self) -> None:
         """Remove the snapshot `snap`, if it exists. Fails with EBUSY while it has clones of format 1."""

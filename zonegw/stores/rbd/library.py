@@ -175,7 +175,7 @@ class Users:
     def __enter__(self) -> None:
         with self._lock:
             if self._count == 0:
-                raise OSError(errno.ENOTCONN, "the connection was closed")
+                raise OSError(errno.ENOTCONN, "the connection to Ceph was closed")
             self._count += 1
 
     def __exit__(self, *_error: object) -> None:

@@ -146,7 +146,7 @@ class RbdStore:
             written, md5, sha512 = await self._fill(image, capacity, body)
             if size not in (None, written):
                 raise BadRequest(
-                    f"Size mismatch: {size} bytes were announced, {written} came; nothing was kept of them"
+                    f"Size mismatch: {size} bytes were announced, but {written} arrived; nothing was stored"
                 )
             with self._report_removal("written"):
                 await ceph.use(image, image.publish, ceph.writes)
@@ -236,7 +236,12 @@ class RbdStore:
                 except GatewayError as error:
                     if not await self.reachable():
                         raise
-                    logger.warning("%s stays in the trash of store %s, will retry: %s", name, self.name, error)
+                    logger.warning(
+                        "RBD image %s can't be purged from the trash of store %s, will retry: %s",
+                        name,
+                        self.name,
+                        error,
+                    )
                     self._record_purge_result(image_id, f"their removal fails: {error}")
 
     def _record_purge_result(self, image_id: str, reason: str | None) -> None:
@@ -287,7 +292,7 @@ class RbdStore:
                 raise DataUnavailable(f"the mirror of pool {self._pool} gets no new images", cause=advice)
         except NotFound:
             self._ceph.disconnect()
-            raise DataUnavailable(f"store {self.name} can't be used now", cause=f"pool {self._pool} is gone") from None
+            raise DataUnavailable(f"store {self.name} is unavailable", cause=f"pool {self._pool} is gone") from None
         except (DataUnavailable, asyncio.CancelledError):
             self._ceph.disconnect()
             raise

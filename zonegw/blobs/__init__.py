@@ -1,1 +1,1 @@
-"""The life of image data: one ledger of their states, one way in, one reader, one collector, one audit."""
+"""The life cycle of a zone's image data: the ledger of their states, ingest, reads, scrub and garbage collection."""

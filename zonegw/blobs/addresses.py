@@ -1,6 +1,6 @@
-"""Addresses: where the configuration has put this zone's data stores.
+"""Records the configured address (directory, bucket, container or pool) of each of this zone's data stores.
 
-Each start records them, so that `zonegw config check` can tell a changed setting from a lost disk.
+Each start records them, so that `zonegw config check` can distinguish a changed setting from a lost disk.
 """
 
 from typing import NamedTuple
@@ -15,18 +15,23 @@ DIRECTORY = "directory"
 _ROW = b"data_store..addresses"
 
 Address = list[str]
-"""The kind of place, its name, and the other settings that select it. Of a directory: the further directories."""
+"""A data store's address: its kind (such as "bucket"), its name, and the other settings that select it, such as the
+endpoint or additional directories.
+"""
 
 
 class History(NamedTuple):
-    """Addresses by store: at the `last` start, and `before` their latest change. Releases up to 0.3.0 record none."""
+    """The data stores' addresses, by store name: at the gateway's `last` start, and `before` their latest change.
+
+    Releases up to 0.3.0 record none.
+    """
 
     last: dict[str, Address] | None = None
     before: dict[str, Address] | None = None
 
 
 def entries(config: Config) -> dict[str, StoreConfig]:
-    """This zone's stores by name, with the implicit one."""
+    """Return the configuration of this zone's data stores by name, including the implicit store `default`."""
     implicit = FilesystemConfig(name=DEFAULT_STORE, directory=config.data_dir / "data")
     return {entry.name: entry for entry in (implicit, *config.stores) if entry.zone is None}
 
@@ -59,7 +64,7 @@ def history(txn: Txn) -> History:
 
 
 def record(store: Store, config: Config) -> None:
-    """`store` is this machine's own database."""
+    """Save the configured store addresses in `store`, this machine's own database, if they have changed."""
     if (last := history(store.read()).last) != (now := configured(config)):
         with store.transaction() as txn:
             txn.put_row("meta", _ROW, [now, last])

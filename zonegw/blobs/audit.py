@@ -1,10 +1,12 @@
-"""The audit: lists each data store against the ledger, and finds orphans, which are data that belong to no image.
+"""The audit: compares each data store's listing with the ledger to find orphans, which are data without an image.
 
 The ledger accounts for nearly all objects. The others are searched for in all metadata, since a zone that has lost its
-database, or set a row aside, knows some data from there only. Rows move between tables during that search, which reads
-a few at a time. The tables are therefore read in the order in which keys move through them, and `parked` twice, because
-a retry moves keys back. Objects whose names are not keys were put there by others, and are never orphans.
-A store that another zone has too is left out: nobody here knows what that zone has in its trash or its queue.
+database, or quarantined a row, knows some data only from there. That search reads a few rows at a time, while rows move
+between tables. The tables are therefore read in the order in which keys move through them, and `parked` twice, because
+a retry moves keys back.
+
+Objects whose names are not data keys belong to other services, and are never orphans. A store that another zone also
+uses as its own is skipped, because this zone can't see that zone's trash or write queue.
 """
 
 import asyncio
@@ -27,7 +29,7 @@ from zonegw.records import Image, UnseenRow
 from zonegw.stores.interface import Listing, is_key
 
 _KEY = re.compile(rb"[0-9a-f]{32}")
-# Rows that mention no keys, or mention them without owning them.
+# Tables whose rows mention no data keys, or mention them without owning them.
 _NO_OWNERS = {
     "meta",
     "numbers",
@@ -44,7 +46,10 @@ _IN_ORDER = ("parked", "queue", "parked", "overlay", "catalogue", "unseen", "gra
 
 @dataclass(frozen=True, slots=True)
 class Orphan:
-    """An object without an owner. `image` is the last known version of an image that the registry does not know."""
+    """An object in a data store that belongs to no image.
+
+    If it belonged to an image that the registry no longer knows, `image` is that image's last known version.
+    """
 
     store: str
     key: str
@@ -54,7 +59,7 @@ class Orphan:
 
 
 class Audit:
-    """Finds and deletes orphans."""
+    """Finds and deletes orphans: objects in this zone's data stores that belong to no image."""
 
     def __init__(
         self,
@@ -75,7 +80,10 @@ class Audit:
         self._is_complete = is_complete
 
     async def find(self, older_than_h: float | None = None) -> tuple[list[Orphan], bool]:
-        """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""
+        """Return up to `orphans_list_max` orphans, and whether there may be more.
+
+        Raises BadRequest if `older_than_h` is below the minimum age, and Conflict if the catalogue can't be relied on.
+        """
         found: list[Orphan] = []
         candidates: dict[str, Orphan] = {}
         most = self._limits.orphans_list_max
@@ -91,8 +99,11 @@ class Audit:
         return found[:most], len(found) > most
 
     async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
-        """Delete the orphans with these keys, or all that are older. If one key is no orphan, nothing is deleted and
-        NotFound is raised."""
+        """Queue the orphans with these `keys` for garbage collection, and return them. None selects the result of
+        `find`.
+
+        If any key is not an orphan of the required age, raises NotFound and deletes nothing.
+        """
         if not self._is_complete():
             raise Conflict("this gateway has not compared its data with the registry since its start: try again later")
         if keys is None:
@@ -124,12 +135,15 @@ class Audit:
         return (older_than_h or least) * 3600
 
     async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:
-        """Old objects for which the ledger has no live image. Raises DataUnavailable."""
+        """Yield the candidate orphans: objects of at least `age_s` for which the ledger has no live image.
+
+        Raises DataUnavailable.
+        """
         seen = 0
         for store in (one for one in self._stores if not self._places.rival(one.name)):
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:
-                    name = listed.removesuffix(".manifest")  # its packs go with it
+                    name = listed.removesuffix(".manifest")  # a manifest also stands for its packs
                     orphan = Orphan(store.name, name, size, time.time() - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan
@@ -159,7 +173,10 @@ class Audit:
             await asyncio.sleep(0)
 
     def _drop_some(self, candidates: dict[str, Orphan], table: str, after: bytes) -> bytes | None:
-        """Scan a bounded number of rows; returns where to continue."""
+        """Scan one batch of rows of `table`, and remove the `candidates` that they own.
+
+        Return the row key at which to continue, or None at the end of the table.
+        """
         rows = list(islice(self._store.read().scan(table, after), self._limits.list_chunk_rows))
         for key, row in rows:
             if table == "unseen":
@@ -170,7 +187,10 @@ class Audit:
 
     @staticmethod
     def _check_missing(candidates: dict[str, Orphan], row: UnseenRow) -> None:
-        """An image that a resync did not find owns its data, unless neither the registry nor this zone lists it."""
+        """Remove the `candidates` that belong to the image in `row`, which a resync did not find.
+
+        If neither the registry nor this zone lists the image, its data remain candidates, annotated with the image.
+        """
         image = row["image"]
         for location in image["locations"]:
             orphan = candidates.get(location["key"])
@@ -180,7 +200,7 @@ class Audit:
                 candidates.pop(location["key"], None)
 
     def _settled(self, candidates: Iterable[Orphan]) -> list[Orphan]:
-        """The candidates without those that belong to an image by now, as after an undelete during the scan."""
+        """Return the candidates that still have no image. An undelete during the scan may have given them one."""
         read = self._store.read()
         return [orphan for orphan in candidates if not self._has_image(read, orphan.key)]
 

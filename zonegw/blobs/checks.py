@@ -1,9 +1,10 @@
-"""Checks: compares one copy of image data with its sha512, and withholds it if it is damaged.
+"""Verifies single copies of image data against their sha512, and takes corrupt copies out of service.
 
-A damaged file of a data store is set aside, a cached one is dropped, and any other object is marked in the ledger. To
-readers and to repair it is then missing. It is deleted only when a good copy replaces it, or with its image.
+A corrupt file in a data store is quarantined, a cached file is evicted, and any other object is marked corrupt in the
+ledger. Readers and repair then treat the copy as missing. A store's copy is deleted only when a good copy replaces it,
+or with its image.
 
-Data in use are checked first: a small file before its first download of the day, a large one beside it.
+Data in use are checked first: a small file before its first download of the day, a large file in the background.
 """
 
 import asyncio
@@ -28,14 +29,14 @@ from zonegw.stores.hashing import Digest, digested
 
 logger = logging.getLogger(__name__)
 
-# In place of the name of a store.
+# The store name that stands for the data cache.
 CACHE = ""
-# Takes 40 ms.
+# The largest file for whose check a download waits. That takes 40 ms.
 _WAITED_FOR_MAX_BYTES = 16 << 20
 _TRUSTED_S = 86_400
 _REMEMBERED_MAX = 20_000
 _QUEUED_MAX = 1024
-# Hundreds of downloads may begin with a check.
+# Checks read small pieces, because hundreds of downloads may start with a check at once.
 _PIECE_BYTES = 256 << 10
 _WITHHOLD_MAX_S = 2.0
 
@@ -46,7 +47,7 @@ class Copy(NamedTuple):
 
 
 class NoteChecked(Step[None]):
-    """An object that all gateways share was read to its end, and had this sha512."""
+    """A step that reports to the leader which sha512 a check of stored data has measured, and if they are corrupt."""
 
     key: str
     sha512: str
@@ -54,7 +55,7 @@ class NoteChecked(Step[None]):
 
 
 class Findings:
-    """What the checks of one process know. It lasts through all roles of its gateway."""
+    """The results, queue and rate limit of this process's integrity checks. They survive changes of leadership."""
 
     def __init__(self, bytes_per_s: int) -> None:
         self.sound_at: OrderedDict[Copy, float] = OrderedDict()
@@ -65,13 +66,13 @@ class Findings:
         self._free_at = 0.0
 
     async def pace(self, size: int) -> None:
-        """Wait as long as reading so many bytes may take."""
+        """Sleep long enough to keep the checks within their rate limit, given a read of `size` bytes."""
         self._free_at = max(self._free_at, time.monotonic() - 0.1) + size / self._bytes_per_s
         await asyncio.sleep(max(0, self._free_at - time.monotonic()))
 
 
 class Checks:
-    """The checks of one gateway."""
+    """Verifies copies of image data against their sha512 at this gateway, and takes corrupt ones out of service."""
 
     def __init__(
         self, store: Store, catalogue: Catalogue, own: OwnStores, cache: DataCache, findings: Findings, ask: Ask
@@ -93,14 +94,14 @@ class Checks:
         self._own.rechecks += 1
 
     async def data_of(self, copy: Copy) -> Data | None:
-        """The copy, if this gateway has it. Raises DataUnavailable."""
+        """Return the copy's data, if this gateway has them as a whole object or cached file. Raises DataUnavailable."""
         if copy.store != CACHE:
             return await self._own.find_here(copy.store, copy.key)
         found = self.cache.peek(copy.key)
         return None if found is None else Data.in_file(File(found[0], self.cache.disk), found[1])
 
     def expected(self, copy: Copy) -> str | None:
-        """The sha512 that the copy must have, if one is known."""
+        """Return the sha512 that the copy must have, or None if none is known."""
         if copy.store == CACHE:
             return self.cache.sha512(copy.key)
         read = self._store.committed()
@@ -109,7 +110,10 @@ class Checks:
         return next((at["sha512"] for at in self._catalogue.data_locations(read, uuid) if at["key"] == copy.key), None)
 
     async def admits(self, copy: Copy, data: Data) -> bool:
-        """Whether a client may get this copy. Raises DataUnavailable."""
+        """Return whether the copy may be served to a client. Raises DataUnavailable.
+
+        A local file without a recent check is verified first if it is small, and queued for a check if it is large.
+        """
         findings = self.findings
         if data.file is None or time.monotonic() - findings.sound_at.get(copy, float("-inf")) < _TRUSTED_S:
             return True
@@ -123,8 +127,11 @@ class Checks:
         return await asyncio.shield(findings.running[copy])
 
     async def check(self, copy: Copy, data: Data, *, is_paced: bool = True) -> bool:
-        """Whether the copy is intact, as far as can be known; if not, it is withheld. Adopted data without a digest get
-        theirs. Raises DataUnavailable."""
+        """Verify the copy against its known sha512; return False if it is corrupt or gone. Raises DataUnavailable.
+
+        A corrupt copy is taken out of service. For data adopted from another service that have no digest yet, the
+        measured one is recorded.
+        """
         expected = self.expected(copy)
         if expected is None and (copy.store == CACHE or not keys.is_adopted(copy.key)):
             return True
@@ -145,7 +152,9 @@ class Checks:
         return True
 
     async def sha512(self, data: Data, *, is_paced: bool) -> str:
-        """Empty if the disk can't read the data. Raises NotFound, DataUnavailable."""
+        """Read the data and return their sha512, or "" on an I/O error of the disk. Raises NotFound,
+        DataUnavailable.
+        """
         digest = Digest("sha512")
         try:
             async with aclosing(data.whole(_PIECE_BYTES)) as pieces:
@@ -171,7 +180,10 @@ class Checks:
             await self._report(NoteChecked(copy.key, found, is_damaged=True))
 
     async def _report(self, step: NoteChecked) -> None:
-        """A client may be waiting. Without a leader, the next check reports it."""
+        """Send a check's result to the leader, with a short timeout because a client may be waiting.
+
+        A failure is ignored: the next check reports the result again.
+        """
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_WITHHOLD_MAX_S):
                 await self._ask(step)

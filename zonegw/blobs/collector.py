@@ -1,11 +1,11 @@
-"""The collector: deletes the image data that are listed as garbage, in this zone and in others.
+"""Garbage collection: deletes the image data that the ledger lists as garbage, in this zone and in others.
 
-The registry is asked right before whether an image has the data, under this key or another (`other_users`), or whether
-they are a retained copy: then they stay.
+Just before a deletion, the registry is asked whether an image uses the data, under this key or another (`other_users`),
+or whether they are a retained copy. Such data are kept.
 
-A row is deleted after its data, so that a crash repeats a removal and never forgets one. A store or zone that
-does not answer is asked again after `far_garbage_retry_s`. Data that a store refuses to delete wait by themselves, ever
-longer, and hold up no others.
+A row is deleted after its data, so that a crash repeats a removal and never forgets one. An unreachable store or zone
+is retried after `far_garbage_retry_s`. Data that a store refuses to delete get their own growing backoff, and delay no
+other data.
 """
 
 import asyncio
@@ -34,15 +34,15 @@ from zonegw.stores.interface import DEFAULT_STORE, is_key
 
 logger = logging.getLogger(__name__)
 
-_REGISTRY = "the registry"  # among the stores and zones that are asked again later
-_FAILURES_MAX = 3  # then the store or zone counts as away; one alone may be due to the data
+_REGISTRY = "the registry"  # the registry's key in the counter of unreachable stores and zones
+_FAILURES_MAX = 3  # then the store or zone counts as unreachable; one failure may be due to the data
 _RETRY_MAX_S = 3600
 _TO_KNOW = "The zones find that out at feature level 5, once they run and may write to these stores"
 
 
 @dataclass(frozen=True, slots=True)
 class _Refused:
-    """Data whose removal has failed `count` times."""
+    """The retry state of a data key whose removal has failed `count` times."""
 
     count: int
     retry_at: float
@@ -50,7 +50,7 @@ class _Refused:
 
 
 class Collector:
-    """Two background tasks, `remove` and `withdraw`."""
+    """The garbage collector for image data. Its task `remove` deletes data in this zone, `withdraw` in other zones."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Collector:
 
     @property
     def refused(self) -> int:
-        """How many pieces of data this zone's stores have failed to delete."""
+        """The number of data keys in this zone whose deletion has failed or was postponed, and will be retried."""
         return len(self._refused["garbage"])
 
     @property
@@ -87,7 +87,7 @@ class Collector:
         return None if first is None else f"{self.refused} pieces of data can't be deleted, such as {first.problem}"
 
     async def remove(self) -> None:
-        """Remove data of this zone; never returns."""
+        """Delete the data that the ledger lists as garbage from this zone's stores. Runs until cancelled."""
         while True:
             self._garbage.listed.clear()
             away: Counter[str] = Counter()
@@ -97,7 +97,7 @@ class Collector:
             await self._wait(self._garbage.listed, away, "garbage")
 
     async def withdraw(self) -> None:
-        """Have other zones remove data that this zone put there; never returns."""
+        """Request that other zones delete the garbage that this zone has uploaded to them. Runs until cancelled."""
         while True:
             self._garbage.far_listed.clear()
             away: Counter[str] = Counter()
@@ -115,13 +115,13 @@ class Collector:
             return
 
     async def _removable(self, table: str, away: Counter[str]) -> AsyncIterator[bytes]:
-        """The keys in a table whose data no image has."""
+        """Yield the keys in the garbage `table` whose data may be deleted now, because nothing uses or retains them."""
         listed = {key.decode(errors="replace"): key for key, _ in self._store.read().scan(table)}
         refused = self._refused[table] = {key: one for key, one in self._refused[table].items() if key in listed}
         now = asyncio.get_running_loop().time()
         keys = [key for text, key in listed.items() if text not in refused]
         keys += [listed[text] for text, one in refused.items() if one.retry_at <= now]
-        # A crash could take back a row that is not committed yet, and with it the reason to delete the data.
+        # A crash could roll back an uncommitted row, and with it the reason to delete the data.
         await self._store.durable()
         for at in range(0, len(keys), self._limits.deletions_batch_max):
             batch = keys[at : at + self._limits.deletions_batch_max]
@@ -136,7 +136,10 @@ class Collector:
                     self._leave(key.decode(), "a restore may have lost their record (zonegw data orphan list)")
 
     async def _evidence(self, table: str, keys: list[bytes], away: Counter[str]) -> dict[bytes, Evidence]:
-        """What the registry says of the data. Those that it gives to an image leave the table."""
+        """Query the registry about these garbage keys, and return the facts for each key's retention decision.
+
+        Keys that turn out to belong to an image are removed from the garbage `table`.
+        """
         texts = {key: key.decode(errors="replace") for key in keys}
         unsent = {text for text in texts.values() if self._garbage.is_unsent(text)}
         unsent |= {text for key, text in texts.items() if self._garbage.is_spare(self._store.read(), key)}
@@ -161,8 +164,11 @@ class Collector:
         }
 
     async def _of_undecided(self, keys: list[str]) -> dict[str, Standing]:
-        """The standings of garbage that may be a retained copy. An older database lists copies that were finished
-        since, and copies whose successors were lost since."""
+        """Return the retention status of the garbage keys that might be retained copies, after asking the registry.
+
+        A rolled-back database may list copies as garbage that have been completed since, or whose newer backups have
+        been lost since.
+        """
         rows: dict[str, GarbageRow] = {}
         for key in keys:
             with self._quarantine.row("garbage", key.encode()):
@@ -190,8 +196,11 @@ class Collector:
             return "undecided"
 
     async def _unshared(self, keys: list[bytes], away: Counter[str]) -> list[bytes]:
-        """The keys whose objects nothing else uses. The others are left to their last user, or wait until that is
-        known. An orphan in a store that another zone has too may be that zone's."""
+        """Return the garbage keys whose objects no other image or zone uses.
+
+        A shared object is left for its last user to delete; if sharing is uncertain, its deletion is postponed. An
+        orphan is kept if another zone uses the same store, because it may belong to that zone.
+        """
         adopted: dict[str, str] = {}
         orphans: dict[str, str] = {}
         for key in keys:
@@ -220,11 +229,11 @@ class Collector:
                     self._leave(text, f"{what}, which is the same place")
                 else:
                     self._put_off("garbage", text, f"{text}: {what}, which may be the same place. {_TO_KNOW}")
-        read = self._store.read()  # rows may have been set aside
+        read = self._store.read()  # rows may have been quarantined
         return [key for key in keys if key.decode(errors="replace") not in staying and read.get("garbage", key)]
 
     def _leave(self, key: str, why: str) -> None:
-        """The data are no longer this zone's, and are not deleted."""
+        """Remove the key from the garbage list without deleting its data, and log the reason."""
         with self._store.transaction() as txn:
             if (row := txn.row("garbage", key.encode())) is not None:
                 self._garbage.removed(txn, "garbage", key)
@@ -233,8 +242,10 @@ class Collector:
         logger.warning("data %s stay: %s", key, why)
 
     def _keep(self, table: str, key: str, image: DataOwner) -> bool:
-        """Whether the image really has the data: then they are not garbage any more. Another zone's gateway can name
-        only what it has put here."""
+        """Remove the key from the garbage `table` if `image` really owns the data; return whether it does.
+
+        The registry's claim is checked, because another zone may register only the data that it has uploaded here.
+        """
         with self._store.transaction() as txn:
             row = txn.row(table, key.encode())
             if row is None:
@@ -248,17 +259,20 @@ class Collector:
             else:
                 self._garbage.keep(txn, table, key, image["uuid"])
             if table == "garbage" and row.get("number") != image["number"]:
-                self._deletions.data_removed(txn, key, row)  # the deleted image has them no more
+                self._deletions.data_removed(txn, key, row)  # the deleted image no longer has these data
         logger.warning("data %s stay: the registry says that image %s has them", key, image["uuid"])
         return True
 
     def _has(self, image: DataOwner, row: GarbageRow) -> bool:
-        """Whether the image has the data of this zone that the row lists."""
+        """Return whether to accept the registry's claim that `image` owns the data of this garbage row."""
         is_ours = image["zone"] == self._own.zone and image["placed_by"] in (None, row.get("placed_by"))
         return is_ours or row.get("is_orphan", False)
 
     def _put_off(self, table: str, key: str, problem: str) -> None:
-        """The next pass tries once more. Data that failed last come last."""
+        """Record a failed deletion, and schedule its retry: in the next pass at first, then with a growing delay.
+
+        The key moves to the end of the retry order.
+        """
         last = self._refused[table].pop(key, None)
         count = last.count if last else 0
         delay_s = min(_RETRY_MAX_S, self._limits.far_garbage_retry_s * count**2)
@@ -298,7 +312,7 @@ class Collector:
         if away[zone] >= _FAILURES_MAX:
             return
         try:
-            if zone not in zone_end.retired_zones(self._store.read()):  # it would never answer
+            if zone not in zone_end.retired_zones(self._store.read()):  # a retired zone would never respond
                 await self._others.withdraw(zone, key)
         except DataUnavailable as error:
             logger.warning("data %s can't be removed from zone %s now, will retry: %s", key, zone, error)

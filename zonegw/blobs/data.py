@@ -1,4 +1,4 @@
-"""Image data that can be read, wherever they are."""
+"""A common interface for reading image data from a file, an object store, deduplicated chunks or a stream."""
 
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ class Readable(Protocol):
 
 
 class Stream(Protocol):
-    """Data that are in no complete file of this machine."""
+    """Readable image data that are not a complete local file, such as a running fetch from another zone."""
 
     @property
     def size(self) -> int: ...
@@ -25,7 +25,10 @@ class Stream(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Data:
-    """`read(start, end, chunk_bytes)` gives a range. A `file` of this machine can be sent without copying."""
+    """A handle for reading one image's data. `read(start, end, chunk_bytes)` streams a byte range.
+
+    `file` is set for a local file, which can be sent without copying. `chunked` is the manifest of deduplicated data.
+    """
 
     size: int
     read: Callable[[int, int, int], AsyncGenerator[bytes]]

@@ -1,8 +1,8 @@
-"""Deletions: remove the data of deleted images from this zone, and confirm that to the registry.
+"""Removes the data of deleted images from this zone, and confirms the removal to the registry.
 
-Data enter the trash only after a confirmed delete: a tombstone of the changefeed, the acknowledgement of this zone's
-own delete, or the registry's answer about an image that a resync did not find. They leave it when
-`zonegw.blobs.retention` has no reason left.
+Data enter the trash only after a confirmed delete: a tombstone in the changefeed, the acknowledgement of this zone's
+own delete, or the registry's response about an image that a resync did not find. They leave the trash when
+`zonegw.blobs.retention` finds no more reason to keep them.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 class Registry(evidence.Registry, Protocol):
-    """What the removal of data needs of the registry link."""
+    """The methods of the registry link that the removal of image data uses."""
 
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
@@ -41,7 +41,7 @@ async def each_row(
     work: Callable[[list[bytes]], Awaitable[None]],
     guard: Callable[[bytes], AbstractContextManager[None]],
 ) -> None:
-    """Do `work` on some rows; if one of them can't be processed, on each alone, within `guard(key)`."""
+    """Run `work` on a batch of row keys. If a bad row makes it fail, rerun it for each key within `guard(key)`."""
     try:
         return await work(keys)
     except Exception as error:
@@ -54,7 +54,9 @@ async def each_row(
 
 
 class Deletions:
-    """`confirmations` by image number."""
+    """Moves the data of deleted images through the trash to garbage collection, and confirms their removal to the
+    registry. Pending confirmations are in the table `confirmations`, by image number.
+    """
 
     def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
         self._db = db
@@ -74,21 +76,26 @@ class Deletions:
     # In the transaction of a metadata change.
 
     def image_deleted(self, txn: Txn, image: Image, *, by_stranger: bool = False) -> None:
-        """Move the image's data of this zone to the trash, or list them as garbage if no delay is configured. A second
-        call for the same image changes nothing."""
+        """Move a deleted image's data in this zone to the trash, or list them as garbage if nothing retains them.
+
+        A repeated call for the same image is harmless.
+        """
         here = [location for location in image["locations"] if location["zone"] == self._zone]
         if not here and prefetched.get(txn, image["uuid"]):  # the registry may not know that the copy is gone
             self.confirm(txn, image["number"])
-        # An operator can register locations with any key. No store has data under others than data keys.
+        # An operator can register a location with any key, but stores hold data only under valid data keys.
         own = [location for location in here if is_valid(location["key"]) and owners.owns(txn, image, location)]
-        if here and not own:  # they are of an image that was made of this one, or this one never had them
+        if here and not own:  # the data have passed to an undeleted image, or never belonged to this one
             logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
             self.confirm(txn, image["number"])
         if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
             self.discard(txn, image, own, GROUNDS["deleted"])
 
     def purge(self, txn: Txn, trashed: TrashRow, ground: str) -> None:
-        """Take a deleted image out of the trash, and remove the data that an operator could remove."""
+        """Remove a deleted image from the trash, and list its data as garbage unless a live image uses them.
+
+        `ground` is the reason for the log.
+        """
         self._trash.remove(txn, trashed)
         deleted = trashed["image"]
         # After a restore of this database, another image may have them.
@@ -98,7 +105,10 @@ class Deletions:
             self.confirm(txn, deleted["number"])
 
     def unused(self, txn: Txn, uuid: str, locations: list[Location]) -> list[Location]:
-        """Those that an operator may remove. After a restore of the registry, a deleted image may exist again."""
+        """Return the `locations` whose data the image `uuid` doesn't use now, so that they may be removed.
+
+        After a restore of the registry, a deleted image may exist again.
+        """
         alive = self._catalogue.data_keys(txn, uuid)
         found = ((at, Evidence("live" if at["key"] in alive else "undecided")) for at in locations)
         return [at for at, known in found if not retention.reasons(known, retention.OF_OPERATOR)]
@@ -113,25 +123,30 @@ class Deletions:
                 self._garbage.explain(txn, location["key"], ground, image["uuid"])
 
     def data_removed(self, txn: Txn, key: str, row: GarbageRow) -> None:
-        """Garbage was removed; `row` is its row in `garbage`."""
+        """Handle the removal of the garbage `row`: if it was a deleted image's last key, queue the confirmation."""
         others = (other for other in row.get("keys", ()) if other != key)
         if not any(txn.get("garbage", other.encode()) is not None for other in others):
             self.confirm(txn, row.get("number"), row.get("image") if retention.is_revocable(row) else None)
 
     def keep(self, txn: Txn, key: str, row: GarbageRow) -> None:
-        """The garbage with this row is a retained copy."""
+        """Cancel the deletion of garbage that has turned out to be a retained copy, and request its return to the
+        trash.
+        """
         self._garbage.keep(txn, "garbage", key, row["image"])
         self._trash.revoke_removal(txn)
 
     def keep_manifest(self, txn: Txn, key: str) -> None:
-        """The deleted manifest with this key is a last copy."""
+        """Cancel the deletion of a manifest whose image has become a last copy again."""
         manifests.undelete(txn, key)
         self._trash.revoke_removal(txn)
         logger.warning("data %s stay: they are a last copy again", key)
 
     def confirm(self, txn: Txn, number: int | None, revocable: str | None = None) -> None:
-        """Confirm to the registry that this zone holds no data of a deleted image. Without a number the registry has no
-        tombstone yet; when it comes, it leads here again."""
+        """Queue the confirmation to the registry that this zone holds no more data of a deleted image.
+
+        Without a `number` this does nothing: the registry has no tombstone yet, and the tombstone's arrival causes
+        another call.
+        """
         if number is not None:
             fates.owe_confirmation(txn, number, revocable)
             txn.after_commit(self._wake.set)
@@ -139,11 +154,11 @@ class Deletions:
     # Background.
 
     def ask(self) -> None:
-        """Look for work now."""
+        """Wake the background task, so that it checks the trash and the pending confirmations now."""
         self._wake.set()
 
     async def run(self) -> None:
-        """End delays, and confirm deletions; never returns."""
+        """Purge expired images from the trash, and confirm removals to the registry. Runs until cancelled."""
         while True:
             self._wake.clear()
             try:
@@ -157,8 +172,13 @@ class Deletions:
                     await self._wake.wait()
 
     def _is_confirmed(self) -> bool:
-        """The registry may come back from a backup in which the images exist. But a gateway without room has no current
-        catalogue before something is removed, and the registry is asked about all data before that."""
+        """Return whether deletes can be trusted enough to purge the trash: the registry is up, and the catalogue
+        current.
+
+        The registry might have been restored from a backup in which the images exist. A gateway without free space
+        needs no current catalogue, since it can't get one before something is removed. Garbage collection still asks
+        the registry before each removal.
+        """
         return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
 
     async def _end_delays(self) -> None:
@@ -177,15 +197,17 @@ class Deletions:
         await self.review([self._trash.at(read, due) for due in keys if read.get("graves_due", due) is not None])
 
     async def review(self, rows: list[TrashRow]) -> None:
-        """Collect new evidence on images in the trash, and purge those that nothing retains. Raises RegistryAway,
-        RegistryRefused."""
+        """Reassess these images in the trash, and purge the ones that no longer have a reason to be retained.
+
+        Raises RegistryAway, RegistryRefused.
+        """
         inquiry = evidence.Inquiry(self._db, self._own, self._registry)
         backups = {row["image"]["uuid"]: row for row in rows if replicas.may_be_last(row["image"], self._zone)}
 
         async def examine(image: Image, answer: CopyStanding) -> tuple[Standing, Image]:
             row = backups[image["uuid"]]
             if answer["standing"] == "unknown" and trash.standing_of(row) == "given_up":
-                return "given_up", image  # the registry has lost what it said, and knows nothing against it
+                return "given_up", image  # the registry has lost its earlier decision, but doesn't contradict it
             standing, image = await inquiry.of_deleted(image, answer)
             # A restored registry, or an older database, names copies that were removed long ago.
             is_new = trash.standing_of(row) == "undecided"
@@ -215,7 +237,10 @@ class Deletions:
                 self._trash.remove(txn, trashed)  # its delete is undone
 
     async def last_copies(self, images: dict[str, str]) -> set[str] | None:
-        """Of the data of deleted images, given as UUIDs by key, the keys of last copies. None without the registry."""
+        """Ask the registry which of these deleted images are last copies, and return their data keys.
+
+        `images` maps data keys to image UUIDs. Returns None if the registry is unreachable or refuses.
+        """
         with suppress(RegistryAway, RegistryRefused):
             if self._registry.up:
                 answers = await self._registry.standings([{"uuid": uuid} for uuid in images.values()])
@@ -239,7 +264,7 @@ class Deletions:
         rows = {int.from_bytes(key, "big"): self._store.read().get("confirmations", key) for key in keys}
         revocable: list[CopyRef] = [{"uuid": uuid_text(row), "number": number} for number, row in rows.items() if row]
         answers = await self._registry.standings(revocable) if revocable else []
-        # The store may have these again, and a confirmation would delete their only record.
+        # A rolled-back store may have these copies again, and a confirmation would delete their only record.
         last = {answer["number"] for answer in answers if answer["standing"] == "last"}
         if numbers := [number for number in rows if number not in last]:
             await self._registry.confirm_deletions(numbers)

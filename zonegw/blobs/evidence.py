@@ -1,6 +1,7 @@
-"""Collects the evidence on this zone's copies: what the registry says of them, and what the data stores really have.
+"""Collects the facts that decide whether this zone retains a copy: the registry's view and the stores' contents.
 
-A copy that the registry should know, and doesn't, is offered to it again (`raftreg.state.offers`).
+If the registry has lost its record of a copy, the zone *offers* the copy, which registers it again
+(`raftreg.state.offers`).
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from zonegw.records import CopyRef, CopyStanding, Image, Location, Position, Sta
 logger = logging.getLogger(__name__)
 
 OFFERS_LEVEL = 6
-"""The feature level from which the registry takes offers."""
+"""The feature level from which a zone can register a copy again that the registry has lost."""
 MISSING = "data are missing or damaged"
 _ANSWER_MAX_S = 20.0
 # Copies that are examined at once. Each waits for a data store or for the registry.
@@ -33,6 +34,8 @@ Found = TypeVar("Found")
 
 
 class Registry(Protocol):
+    """The methods of the registry link that query the status of copies and register lost copies again."""
+
     @property
     def up(self) -> bool: ...
 
@@ -46,8 +49,11 @@ class Registry(Protocol):
 
 
 async def fault_of(own: OwnStores, read: Txn, at: Location, silent: dict[str, str]) -> str | None:
-    """Why the data at this location can't be read, as far as a few requests can tell. `silent` has the stores that have
-    not answered lately, with the reason."""
+    """Probe the data at a location with a few requests. Return why they can't be read, or None if they seem readable.
+
+    `silent` maps the stores that have already failed to their error. They are not probed again, and a new failure is
+    added.
+    """
     if (store := at["store"]) in silent:
         return silent[store]
     if not (own.has(store) and is_valid(at["key"])) or owners.is_damaged(read, at["key"]):
@@ -63,7 +69,11 @@ async def fault_of(own: OwnStores, read: Txn, at: Location, silent: dict[str, st
 
 
 def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable[[], None]) -> None:
-    """Call `listener` when an inquiry may have another result, although no image has changed."""
+    """Register `listener` for events that may change a copy's retention although no image has changed.
+
+    These are changes of the registry link, the session, the feature level or the retired zones, and reports of missing
+    or corrupt data.
+    """
     known: object = None
 
     def heard(_position: Position, _age_s: float) -> None:
@@ -81,9 +91,9 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
 
 
 class Inquiry:
-    """Examines one batch of copies. Its methods raise RegistryAway and RegistryRefused.
+    """Checks one batch of this zone's copies against the registry and the data stores.
 
-    The images that it takes have only this zone's own locations.
+    The images passed to it must have only this zone's own locations. Methods raise RegistryAway and RegistryRefused.
     """
 
     def __init__(self, db: Database, own: OwnStores, registry: Registry) -> None:
@@ -95,7 +105,9 @@ class Inquiry:
     async def each(
         self, images: list[Image], examine: Callable[[Image, CopyStanding], Awaitable[Found]]
     ) -> list[Found]:
-        """Ask the registry about all images, and `examine` each with its answer."""
+        """Query the registry about the images, call `examine(image, response)` for each, and return the results in
+        order.
+        """
         answers = await self._registry.standings([_reference(image) for image in images]) if images else []
         pairs = list(zip(images, answers, strict=True))
         found = []
@@ -108,7 +120,11 @@ class Inquiry:
         return found
 
     async def of_deleted(self, image: Image, answer: CopyStanding) -> tuple[Standing, Image]:
-        """The standing of a rule's copy of a deleted backup, and the image with what was found of its data."""
+        """Determine the retention status of a replicated copy of a deleted backup, given the registry's response.
+
+        Registers the copy again if the registry needs it and lacks it. Returns the status, and the image with its
+        current number and location statuses.
+        """
         standing: Standing = answer["standing"]
         image = image | {"number": answer["number"] or image["number"]}
         if standing == "superseded" and not await self._has_a_point(answer["successors"]):
@@ -125,6 +141,7 @@ class Inquiry:
         return standing, image
 
     async def _has_a_point(self, points: list[list[list[Location]]]) -> bool:
+        """Return whether any of these recovery points has readable data for each of its disks."""
         for disks in points:
             if all([await self._has_any(locations) for locations in disks]):
                 return True
@@ -137,7 +154,11 @@ class Inquiry:
         return False
 
     async def looked_for(self, image: Image) -> Image:
-        """The image with the status `pending` at locations without data. A silent store changes none."""
+        """Probe the image's locations, and return it with the status `active` where data exist, and `pending` where
+        not.
+
+        Locations in an unreachable store keep their status.
+        """
         locations: list[Location] = []
         for at in image["locations"]:
             fault = await fault_of(self._own, self._store.committed(), at, self._silent)
@@ -147,15 +168,19 @@ class Inquiry:
         return image | {"locations": locations}
 
     def may_offer(self, image: Image, *, is_known: bool) -> bool:
-        """Whether the registry would take the copy. `is_known`: it has the image with its data, or its tombstone."""
+        """Return whether the registry would let this zone register its copy of the image again.
+
+        `is_known` means that the registry has the image with its data, or its tombstone.
+        """
         read = self._store.committed()
         has_no_sender = replicas.creator(image) in (None, self._own.zone, *zone_end.retired_zones(read))
         return level.in_force(read) >= OFFERS_LEVEL and image["number"] is not None and (is_known or has_no_sender)
 
     async def offer(self, image: Image, answer: CopyStanding, *, is_deleted: bool) -> bool:
-        """Offer the data that were found; returns whether the registry has taken them.
+        """Register this zone's copy of the image again, and return whether the registry has accepted it.
 
-        An unknown image is offered with missing data too: they may return, and only its delete would end its record.
+        Only readable locations are sent, unless the registry doesn't know the image. Then missing data are included:
+        they may return, and only the image's delete would end its record.
         """
         examined = [at for at in image["locations"] if at["store"] not in self._silent]
         if not (found := [at for at in examined if at["status"] == "active" or answer["standing"] == "unknown"]):
@@ -170,7 +195,11 @@ class Inquiry:
 
 
 def _reference(image: Image) -> CopyRef:
-    """An import that was undone and repeated has the same time, and is another image."""
+    """Return the fields that identify the image in a query to the registry.
+
+    An imported image is sent without its creation time, unless it is a backup: an import that was undone and repeated
+    has the same time, but is another image.
+    """
     copy: CopyRef = {"uuid": image["uuid"], "created_at": 0 if "imported" in image else image["created_at"]}
     if image["number"] is not None:
         copy["number"] = image["number"]

@@ -1,4 +1,7 @@
-"""What an image says about the hashes of its data. One that was adopted may have any algorithm, only md5, or none."""
+"""Selects the hash with which to verify an image's data.
+
+An image that was taken over from Glance may have a hash of any algorithm, only md5, or none.
+"""
 
 import hashlib
 
@@ -6,13 +9,13 @@ from zonegw.records import Image
 
 
 def sha512_of(image: Image) -> str | None:
-    """The sha512 that every copy must have, if the image or one of its locations has it."""
+    """Return the sha512 of the image's data, from the image or one of its locations; None if neither has it."""
     own = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
     return own or next((at["sha512"] for at in image["locations"] if at["sha512"]), None)
 
 
 def strongest(image: Image) -> tuple[str, str] | None:
-    """Algorithm and value of the best hash that is known and can be computed here."""
+    """Return the algorithm and value of the image's best hash that Python can compute; None if it has none."""
     algorithm = image["os_hash_algo"] or ""
     value = image["os_hash_value"]
     if sha512 := sha512_of(image):

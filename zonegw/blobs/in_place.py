@@ -1,5 +1,8 @@
-"""Finds the object that a location of Glance's names in this zone's stores, so that it can be borrowed; or in those
-of other zones, so that it is left to them."""
+"""Finds the object behind a Glance location URL in the configured data stores.
+
+An object in this zone's stores can be used in place, without a copy. An object in another zone's store is left to that
+zone.
+"""
 
 import re
 from dataclasses import dataclass
@@ -11,7 +14,10 @@ from zonegw.stores.interface import NAME_PATTERN, DataStore, GlanceLayout
 
 @dataclass(frozen=True, slots=True)
 class InPlace:
-    """An object that the gateway can read; `name` is for `keys.adopted`. All URLs of one object give the same."""
+    """A Glance object that the gateway can read in place, in one of its data stores.
+
+    `name` is the argument for `keys.adopted`. All URLs of one object give the same name.
+    """
 
     store: str
     name: str
@@ -20,29 +26,35 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class MustCopy:
-    """The data must be downloaded from Glance. The reason has no secret."""
+    """The result that an image's data can't be used in place, and must be downloaded from Glance.
+
+    `reason` contains no credentials.
+    """
 
     reason: str
 
 
 def without_secrets(url: str) -> str:
-    """The URL without user, password and query. Glance does not quote S3's secret keys, so they may have slashes."""
+    """Return the URL without user, password and query. Glance doesn't quote S3 secrets, which may contain slashes."""
     if (found := re.fullmatch(r"([A-Za-z][A-Za-z0-9+.-]*)://(.*)", url, re.DOTALL)) is None:
         return "invalid://"
     scheme, rest = found.groups()
     if scheme in ("file", "filesystem") and rest.startswith("/"):
         return url
     credentials, _, rest = rest.rpartition("@")
-    if re.search("[?#]", credentials):  # there is no telling whether the rest is part of a query
+    if re.search("[?#]", credentials):  # the rest might be part of a query
         return f"{scheme}://"
     return f"{scheme}://{re.split('[?#]', rest)[0]}"
 
 
 async def readable_size(store: DataStore, name: str) -> int | None:
-    """None without such an object: Glance may delete it at any moment. Raises DataUnavailable."""
+    """Return the object's size, after checking that it can be read. Raises DataUnavailable.
+
+    Returns None if the object doesn't exist: Glance may delete it at any moment.
+    """
     if (size := await store.size(name)) is not None:
         try:
-            async for _ in store.read(name, 0, min(1, size)):  # a file shows its size also to those who can't read
+            async for _ in store.read(name, 0, min(1, size)):  # `stat` succeeds even without read permission
                 pass
         except NotFound:
             return None
@@ -50,8 +62,11 @@ async def readable_size(store: DataStore, name: str) -> int | None:
 
 
 async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InPlace | MustCopy:
-    """Ask the stores that the URL fits, first the one named `store_hint`. Nothing but a configured store is contacted.
-    Raises DataUnavailable if such a store does not answer, or does not let the gateway read the object."""
+    """Find the object at a Glance location URL in this zone's stores, trying the store `store_hint` first.
+
+    Only configured stores are contacted. Raises DataUnavailable if a matching store doesn't respond, or denies access
+    to the object.
+    """
     url = without_secrets(url)
     kind = url.partition(":")[0]
     # The path of another kind of URL may be its secret.
@@ -71,8 +86,11 @@ async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InP
 
 
 async def zone_with(own: OwnStores, uuid: str, size: int | None, urls: list[str]) -> str | None:
-    """The other zone in whose stores, as far as they are configured here, an image of Glance's has its data: at one of
-    the `urls`, or without those under its UUID. Raises DataUnavailable if such a store does not answer."""
+    """Return the other zone whose stores hold the data of a Glance image, or None.
+
+    Searches the other zones' stores that are configured here, for the `urls` or, without any, for the UUID. Raises
+    DataUnavailable if such a store doesn't respond.
+    """
     for zone, stores in own.shared.items():
         for store in stores:
             names = [] if urls else [uuid]

@@ -1,11 +1,11 @@
-"""Ingest: the way by which image data get into a data store under a new key, in this zone or in another one.
+"""Writes new image data to a data store under a new key, in this zone or in another one.
 
     async with ingest.arrival() as arrival:
         await arrival.begin(a step that records the key)
         placed = await arrival.write(...)
         await arrival.finish(a step that gives the data an owner)
 
-Between the two steps no leader is needed. Data of a block that fails become garbage.
+Between the two steps no leader is needed. If the block fails, its data become garbage.
 """
 
 import asyncio
@@ -35,24 +35,24 @@ from zonegw.stores.interface import Stored, Target, gather, mint_key
 
 # Disk format and container format.
 Formats = tuple[str | None, str | None]
-# Uploads that one step names: a backup on each day of ten years.
+# The most earlier uploads that a `FinishManifest` step lists: enough for ten years of daily backups.
 _UPLOADS_MAX = 4096
 
 
 class Allowance(msgspec.Struct):
-    """What is left of a quota, and the message for data that exceed it."""
+    """The bytes that remain of a quota, and the error message for an upload that exceeds them."""
 
     size: int
     refusal: str
 
 
 class Grant(msgspec.Struct):
-    """The leader's answer to a begin: where the data go, and what it knows of their image."""
+    """The leader's response to the step that begins a transfer: the target store, the image, and checks to apply."""
 
     target: Target
     image: dict[str, Any]
     allowance: Allowance | None = None
-    # An upload that has failed, and whose rest these data may be.
+    # An earlier, failed upload, of which this one may be a truncated retry.
     earlier: Attempt | None = None
     # Whether the data are the backup of a volume.
     is_volume: bool = False
@@ -61,7 +61,10 @@ class Grant(msgspec.Struct):
 
 
 class RunningTransfers:
-    """What one process is writing. It lasts through all roles of its gateway; a single gateway has no name."""
+    """The uploads, copies and imports that this process is running, with their concurrency limits.
+
+    It survives changes of leadership. `gateway` is empty for a single gateway.
+    """
 
     def __init__(self, gateway: str, own: OwnStores, others: InterzoneClient, limits: Limits) -> None:
         self.name = f"{gateway}/{mint_key()[:12]}"
@@ -70,9 +73,9 @@ class RunningTransfers:
         self.limits = limits
         self.places = FairQueue(limits.uploads_max, "uploads (limits.uploads_max)")
         self.arrivals: dict[str, Arrival] = {}
-        # What the next renewal gives up.
+        # The keys of failed transfers, which the next lease renewal reports to the leader.
         self.abandoned: dict[str, Target | None] = {}
-        # By job.
+        # The running imports, by job ID.
         self.imports: dict[str, asyncio.Task[None]] = {}
         self.import_places = FairQueue(limits.imports_running_max, "imports (limits.imports_running_max)")
         # Nova gives up on `copy-image` after ten minutes, and a download or a conversion may take hours.
@@ -84,7 +87,7 @@ class RunningTransfers:
             await asyncio.wait(self.imports.values())
 
     async def stop_imports(self) -> None:
-        """They begin again at the leader, or after the next start."""
+        """Cancel the running imports and wait for them. The leader restarts them, or this gateway at its next start."""
         self.is_stopping = True
         for task in self.imports.values():
             task.cancel()
@@ -92,7 +95,7 @@ class RunningTransfers:
 
 
 class Arrival:
-    """One piece of data on its way in."""
+    """One transfer of image data into a data store under a new key. Call `begin`, `write` and `finish` in order."""
 
     def __init__(self, key: str, transfers: RunningTransfers, ask: Ask, trust: Callable[[str], Trust]) -> None:
         self.ticket = Ticket(key, transfers.name)
@@ -109,9 +112,12 @@ class Arrival:
     async def write(
         self, body: AsyncIterator[bytes] | Listed, caller: str, size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
-        """Make `body` durable. `size` and `md5` are what the client announced. Buffers count towards the share of
-        `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`.
-        Only a copy into a deduplicating store of this zone can be `Listed`."""
+        """Write `body` durably to the granted store, and return its location.
+
+        `size` and `md5` are what the client announced. Buffers count towards the share of `caller`. `body` may be
+        `Listed` only for a copy into a deduplicating store of this zone. Raises BadRequest, BodyTooLarge,
+        QuotaExceeded, LeaseLost, and errors of the store and of `body`.
+        """
         assert self.grant is not None
         transfers = self._transfers
         key = self.ticket.key
@@ -178,8 +184,11 @@ class Arrival:
 
 
 class Ingest:
-    """`holders()` are the processes that hold something, as far as this gateway has seen. `trust(store)` is for one new
-    image in a deduplicating store."""
+    """Starts transfers of image data into data stores, and renews this process's lease on them.
+
+    `holders()` returns the processes that run an upload or import, as far as this gateway knows. `trust(store)` returns
+    which packs a new deduplicated image may reuse without verifying them.
+    """
 
     def __init__(
         self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]], trust: Callable[[str], Trust]
@@ -191,7 +200,10 @@ class Ingest:
 
     @asynccontextmanager
     async def arrival(self, key: str | None = None) -> AsyncIterator[Arrival]:
-        """Data under a new key, or under one that another zone has chosen. Raises Conflict if that is being written."""
+        """Yield a new transfer under a random key, or under the `key` that another zone has chosen.
+
+        If the block fails, the transfer is abandoned. Raises Conflict if this process is already writing that key.
+        """
         transfers = self.transfers
         key = key or mint_key()
         if key in transfers.arrivals or key in transfers.abandoned:
@@ -209,7 +221,10 @@ class Ingest:
             del transfers.arrivals[key]
 
     async def run(self) -> None:
-        """Renew the lease while this gateway holds something, or did before a restart; never returns."""
+        """Renew the lease periodically while this gateway has transfers, even from before a restart.
+
+        Runs until cancelled.
+        """
         transfers = self.transfers
         while True:
             await asyncio.sleep(leases.RENEW_S)
@@ -221,7 +236,7 @@ class Ingest:
                 await self.renew()
 
     async def renew(self) -> None:
-        """Compare with the leader what this process holds, if there is a leader."""
+        """Renew the lease once, and reconcile this process's transfers with the leader's list. Failures are ignored."""
         transfers = self.transfers
         begun = [arrival for arrival in transfers.arrivals.values() if arrival.grant is not None]
         step = leases.Renew(transfers.name, dict(transfers.abandoned))
@@ -233,12 +248,12 @@ class Ingest:
             for arrival in begun:
                 arrival.is_lost |= arrival.ticket.key not in held
             for key in held:
-                if key not in transfers.arrivals:  # the answer to its begin was lost
+                if key not in transfers.arrivals:  # the response to its `begin` step was lost
                     transfers.abandoned.setdefault(key, None)
 
 
 def location(zone: str, stored: Stored) -> StoredLocation:
-    """The location of placed data, as the registry stores it."""
+    """Return the location record, as the registry stores it, for data that were written in `zone`."""
     return {
         "zone": zone,
         "store": stored.store,
@@ -251,8 +266,11 @@ def location(zone: str, stored: Stored) -> StoredLocation:
 
 
 def data_attributes(placed: Location, virtual_size: int | None, formats: Formats) -> dict[str, Any]:
-    """The attributes that an image gets with its data. `formats` are those that the data were inspected for: another
-    zone may have changed the image's since, and a wrong label would make a hypervisor misread the data."""
+    """Return the image attributes to set when the image gets the data at the location `placed`.
+
+    `formats` are the formats for which the data were inspected. They are set again because another zone may have
+    changed the image's formats since, and a wrong format would make a hypervisor misread the data.
+    """
     return {
         "disk_format": formats[0],
         "container_format": formats[1],
@@ -273,6 +291,6 @@ def _check_announced(stored: Stored, size: int | None, md5: str | None) -> None:
 
 
 def check_size(size: int, limits: Limits) -> None:
-    """Raises BodyTooLarge."""
+    """Raise BodyTooLarge if `size` exceeds `limits.image_max_bytes`."""
     if size > limits.image_max_bytes:
         raise BodyTooLarge(f"an image has at most {limits.image_max_bytes} bytes here (limits.image_max_bytes)")

@@ -1,9 +1,11 @@
-"""Keys, by which locations and the ledger know a piece of data, and the names of those data in their store.
+"""Data keys, which identify data in locations and in the ledger, and their mapping to object names in a store.
 
-Data that a gateway has written have 32 random hexadecimal digits as both. Data that were in a store before have the key
-DIGITS.owned.NAME, or DIGITS.borrowed.NAME if they remain another service's: those are never changed or deleted. The key
-says it, so that it still holds after the zone's database is lost. Earlier releases neither serve nor delete such data.
-NAME may end with ..PLACE: the number of a further directory, the suffix of a container, or `head` in Ceph.
+For data that a gateway has written, key and name are the same 32 random hexadecimal digits. *Adopted* data are objects
+that were in the store before. Their key is DIGITS.owned.NAME, or DIGITS.borrowed.NAME if they remain another service's
+property; *borrowed* data are never changed or deleted. The key carries this distinction, so that it survives the loss
+of the zone's database. Earlier releases neither serve nor delete adopted data.
+
+NAME may end with ..PLACE: the number of an additional directory, the suffix of a container, or `head` in Ceph.
 """
 
 import hashlib
@@ -16,7 +18,10 @@ _ADOPTED = re.compile(rf"[0-9a-f]{{32}}\.(owned|borrowed)\.({NAME_PATTERN})")
 
 
 def adopted(name: str, *, is_borrowed: bool, seed: str | None = None) -> str:
-    """A key for an object that is in a store already: a new one, or the same for each `seed`. Raises BadRequest."""
+    """Return a data key for an existing object `name`: a random key, or one derived from `seed`.
+
+    With `is_borrowed`, gateways never change or delete the object. Raises BadRequest for an unsuitable name.
+    """
     digits = mint_key() if seed is None else hashlib.sha256(seed.encode()).hexdigest()[:32]
     key = f"{digits}.{'borrowed' if is_borrowed else 'owned'}.{name}"
     if not is_adopted(key):
@@ -25,17 +30,23 @@ def adopted(name: str, *, is_borrowed: bool, seed: str | None = None) -> str:
 
 
 def owned(key: str) -> str:
-    """The key under which borrowed data are deleted with their image. Nothing else may name their object."""
+    """Convert a `.borrowed.` key to its `.owned.` form, under which the data are deleted with their image.
+
+    Nothing else may use the object then. Other keys are returned unchanged.
+    """
     return key.replace(".borrowed.", ".owned.", 1) if is_borrowed(key) else key
 
 
 def borrowed(key: str) -> str:
-    """The inverse of `owned`."""
+    """Convert an `.owned.` key to its `.borrowed.` form, whose data are never deleted. Other keys are unchanged."""
     return key.replace(".owned.", ".borrowed.", 1) if key.startswith(".owned.", 32) else key
 
 
 def is_adopted(key: str) -> bool:
-    """No adopted name is like a key: that would be a second way to the data of another image."""
+    """Return whether `key` refers to an object that another service has written (DIGITS.owned/borrowed.NAME).
+
+    A NAME that looks like a gateway's own is rejected, because it would give access to another image's data.
+    """
     found = _ADOPTED.fullmatch(key)
     return found is not None and not is_own(found[2].lower())
 
@@ -45,10 +56,10 @@ def is_borrowed(key: str) -> bool:
 
 
 def is_valid(key: str) -> bool:
-    """Whether a store can have data for this key. An operator can register a location with any string."""
+    """Return whether `key` is a well-formed data key. An operator can register a location with any string."""
     return is_key(key) or is_adopted(key)
 
 
 def name_of(key: str) -> str:
-    """The name in the store for a key that `is_valid`. A pack or manifest has only its name."""
+    """Return the object name in the data store for a valid key. Names of packs and manifests are returned unchanged."""
     return key if is_container(key) else key.split(".", 2)[-1]

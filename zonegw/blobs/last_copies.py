@@ -1,7 +1,8 @@
 """Last copies: deleted backups that stay in the trash until this zone has a newer, complete recovery point.
 
-Only the registry knows all backups of a server. So the delay of a rule's copy of a backup begins when the registry has
-said why it is not the last one. Both record the copies in the trash, so each can give them back to the other.
+Only the registry knows all backups of a server. The retention period of a replicated backup therefore starts only when
+the registry has reported that it is not the last copy. Zone and registry both record the copies in the trash, so each
+can restore the other's records.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ from zonegw.records import Image, Location
 
 logger = logging.getLogger(__name__)
 
-# Asking takes at most this part of the time.
+# Reviews take at most this fraction of the time.
 _ASKING_SHARE = 0.05
 _PAUSE_MIN_S = 0.1
 _RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
@@ -45,8 +46,11 @@ class Registry(DeletionsRegistry, Protocol):
 
 
 class LastCopies:
-    """Two background tasks, `run` and `watch_homes`. `copies` has the last copies by their series.
-    `unregistered` counts those that the registry has lost, by their home zone."""
+    """Reviews the last copies in the trash with the registry (`run`), and probes their home zones (`watch_homes`).
+
+    `copies` lists the last copies by backup series (`recovery_points.series`). `unregistered` counts the last copies
+    that the registry has lost, by home zone.
+    """
 
     def __init__(
         self,
@@ -76,16 +80,18 @@ class LastCopies:
         self._wake.set()
 
     def is_complete(self) -> bool:
-        """Whether the ledger has all copies that the registry knows of."""
+        """Return whether the ledger has caught up with all of this zone's copies that the registry knows of."""
         return self._db.feed_state.has_caught_up and self._is_compared(self._store.read())
 
     def has_compared(self, epoch: int) -> bool:
-        """The same for the registry of this epoch, whose changefeed runs now."""
+        """Return whether the changefeed is current in `epoch`, and the ledger has all copies that the registry knows
+        of.
+        """
         is_current = self._db.feed_state.is_current and self._db.catalogue.epoch(self._store.read()) == epoch
         return is_current and self.is_complete()
 
     def backup_changed(self, txn: Txn, image: Image) -> None:
-        """An image was changed or deleted, which may end the time of a last copy."""
+        """Schedule a review if the changed or deleted image is in the same backup series as a last copy."""
         if recovery_points.series(image) in self.copies:
             txn.after_commit(self._wake.set)
 
@@ -94,7 +100,10 @@ class LastCopies:
         self._wake.set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Review the last copies periodically and when woken, after reconciling the trash with the registry if needed.
+
+        Runs until cancelled.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             self._wake.clear()
@@ -144,7 +153,10 @@ class LastCopies:
         await each_row(keys, review, lambda _key: skipped("a copy in the trash"))
 
     async def watch_homes(self) -> None:
-        """Note the zones that are lost, as far as this one can tell: their last copies can be read. Never returns."""
+        """Periodically record which home zones of last copies are unreachable, which makes those copies readable.
+
+        Runs until cancelled.
+        """
         while True:
             if self._homes is not None:
                 homes = sorted(self._homes)
@@ -156,7 +168,10 @@ class LastCopies:
             await asyncio.sleep(self._limits.store_probe_keep_s)
 
     def _history(self, read: Txn) -> list[int]:
-        """Changes when the catalogue is read anew, and when a lost session or a revoked removal shows a rollback."""
+        """Return a marker that changes whenever the trash must be compared with the registry again.
+
+        It changes with a resync, and when a lost session or a cancelled removal reveals a rollback.
+        """
         session = self._db.queue.session(read)
         return [self._db.catalogue.present_pass(read), session.ordinal if session else 1, trash.revoked_removals(read)]
 
@@ -165,7 +180,10 @@ class LastCopies:
         return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
 
     async def _recover(self) -> bool:
-        """Compare the whole trash with the registry, if either may lack copies. False: not yet."""
+        """Reconcile the whole trash with the registry, if either may lack copies.
+
+        Return False if that must wait for the registry link or the changefeed.
+        """
         read = self._store.read()
         present = self._history(read)
         if self._is_compared(read):
@@ -188,6 +206,7 @@ class LastCopies:
         return True
 
     def _take_back(self, txn: Txn, image: Image) -> None:
+        """Put a retained copy that the registry lists back into the trash, if this database lacks it."""
         uuid = image["uuid"]
         catalogue = self._db.catalogue
         if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:

@@ -1,8 +1,8 @@
 """Leases: how the leader decides that an upload or import is dead.
 
-A process has one lease for all that it holds, and renews it every second. Renewals are in the leader's memory only, and
-a new leader grants everyone a whole lease. Time counts while the leader runs, so its own pause ends no lease. Safety
-doesn't depend on time: a holder whose rows are gone can't finish.
+A gateway process (a *holder*) has one lease for all its transfers, and renews it every second. Renewals are only in the
+leader's memory, and a new leader grants every holder a full lease. Time counts only while the leader runs, so its own
+pause ends no lease. Safety doesn't depend on time: a holder whose rows are gone can't finish.
 """
 
 import asyncio
@@ -20,17 +20,19 @@ logger = logging.getLogger(__name__)
 RENEW_S = 1.0
 # Missed renewals that end a lease: far more than a live migration of the gateway, or a change of switches, takes.
 LEASE_RENEWALS = 120
-# Fewer suffice if the gateway has restarted, or the client has come again.
+# Fewer missed renewals suffice if the gateway has restarted, or the client retries its upload.
 CONTESTED_RENEWALS = 3
-# How often a client that has come again looks for the end of its earlier upload, in the time of one renewal.
+# How often per renewal interval a retried upload polls for the end of the earlier upload.
 _LOOKS = 10
 _RECEIPTS_KEEP_S = 2 * FINISH_PATIENCE_S
 _RECEIPTS_AT_ONCE = 256
 
 
 class Renew(Step[list[str]]):
-    """Renews the lease, after giving up the `abandoned` keys (see `Arrivals.abandon`). The result is the keys that the
-    holder still has."""
+    """A step that renews the lease of the process `holder`, and abandons its failed transfers (`Arrivals.abandon`).
+
+    The result is the keys of the transfers that the process still holds.
+    """
 
     patience_s: ClassVar[float] = 0.0
 
@@ -39,7 +41,9 @@ class Renew(Step[list[str]]):
 
 
 class Jobs(Protocol):
-    """Imports. Unlike uploads they need no client, so another holder can go on with them."""
+    """The import jobs, as leases see them. Unlike uploads they need no client, so another process can take them
+    over.
+    """
 
     def holders(self) -> set[str]: ...
 
@@ -47,7 +51,10 @@ class Jobs(Protocol):
 
 
 class Leases:
-    """The leases of a zone, at its leader, whose process is `holder`."""
+    """Tracks, at the zone's leader, which gateway processes are alive, and ends the transfers of dead ones.
+
+    `holder` is the name of the leader's own process.
+    """
 
     def __init__(self, store: Store, arrivals: Arrivals, jobs: Jobs, holder: str) -> None:
         self._store = store
@@ -63,7 +70,7 @@ class Leases:
         return {Renew: self._renew}
 
     def holders(self, txn: Txn) -> set[str]:
-        """The processes that hold something."""
+        """Return the names of the gateway processes that have a transfer or an import in progress."""
         return {ticket.holder for ticket in self._arrivals.holders(txn)} | self._jobs.holders()
 
     async def _renew(self, step: Renew) -> list[str]:
@@ -77,15 +84,20 @@ class Leases:
         return [ticket.key for ticket in self._arrivals.holders(self._store.read()) if ticket.holder == step.holder]
 
     def recover(self, txn: Txn) -> None:
-        """At the start of a leader: its earlier processes are dead, and so are holders from before the group."""
+        """End the leases that a new leader knows to be dead: those of its own earlier processes, and those from before
+        the zone became a group.
+        """
         own = gateway_of(self._holder)
         for holder in sorted(self.holders(txn) - {self._holder}):
             if not own or gateway_of(holder) in ("", own):
                 self._end(txn, holder)
 
     async def contest(self, uuid: str, ticket: Ticket) -> None:
-        """A client begins an upload. If the image has one, wait a moment for its end: the client may just have given
-        it up. End it if its gateway is silent: the client may have lost its connection because that gateway died."""
+        """Before a new upload starts, wait briefly for any earlier upload to the same image to end.
+
+        The client may just have aborted the earlier upload. If that upload's gateway doesn't renew its lease meanwhile,
+        the upload is expired: the client may be retrying because that gateway died.
+        """
         for key, row in self._arrivals.of_image(self._store.read(), uuid).items():
             if key != ticket.key and await self._is_deserted(uuid, Ticket(key, row.get("holder", "")), ticket.holder):
                 with self._store.transaction() as txn:
@@ -105,7 +117,7 @@ class Leases:
         return False
 
     async def run(self) -> None:
-        """End the leases that are not renewed; never returns."""
+        """End the leases that are no longer renewed. Runs until cancelled."""
         while True:
             await asyncio.sleep(RENEW_S)
             others = sorted(self.holders(self._store.read()) - {self._holder})
@@ -125,7 +137,10 @@ class Leases:
             logger.warning("%d uploads are discarded: their process at %s is gone", len(keys), gateway_of(holder))
 
     async def drop_receipts(self) -> None:
-        """Delete the receipts that no holder can ask for any more; never returns."""
+        """Periodically delete the records of finished transfers that are too old for a retry to need them.
+
+        Runs until cancelled.
+        """
         while True:
             old = self._arrivals.receipts(self._store.read())
             await asyncio.sleep(_RECEIPTS_KEEP_S)

@@ -1,7 +1,7 @@
-"""Mounts: whether the directories of this machine's data stores are those that it has used before.
+"""Detects data store directories whose file system is not mounted.
 
-A file system that is not mounted looks like an empty one. So each directory of data has a file that names it, and while
-that differs from what this gateway knows, nothing is written or removed there.
+An unmounted file system looks like an empty one. Each data directory therefore has a file with a unique ID. While that
+ID differs from the one that this gateway has recorded, nothing is written or removed there.
 """
 
 import asyncio
@@ -24,7 +24,10 @@ _ABSENT_EVERY_S = 2.0
 
 
 class Mounts:
-    """Sets `is_absent` of the data stores. `unmounted` names one that is. `store` is this machine's own."""
+    """Checks that each file store's directory is mounted, by its ID file, and sets the store's `is_absent`.
+
+    `unmounted` is the status message about an unmounted store, if any. `store` is this machine's own database.
+    """
 
     def __init__(self, store: Store, files: list[FilesystemStore], limits: Limits) -> None:
         self._store = store
@@ -36,7 +39,7 @@ class Mounts:
         self._note_unmounted()
 
     async def identify(self) -> set[str]:
-        """Look at the directories again; returns the names of the stores whose file system hangs or fails."""
+        """Check each directory's ID file again. Return the names of the stores whose file system hangs or fails."""
         silent = set()
         for store in self._files:
             try:
@@ -48,13 +51,15 @@ class Mounts:
         return silent
 
     async def watch(self) -> None:
-        """Look again every `lost_data_retry_s`; never returns."""
+        """Check every `lost_data_retry_s` whether the directories are mounted. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._limits.lost_data_retry_s)
             await self.identify()
 
     async def await_returns(self) -> None:
-        """Look often while a directory is absent, because uploads wait for it; never returns."""
+        """Poll frequently for the return of an unmounted directory, because uploads wait for it. Runs until
+        cancelled.
+        """
         while True:
             await asyncio.sleep(_ABSENT_EVERY_S)
             if self.unmounted is not None:
@@ -76,6 +81,7 @@ class Mounts:
         return recorded(self._store.read(), store.name)
 
     def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
+        """Return whether the directory's ID is the recorded one. On first use, create and record the ID."""
         file = store.directory / IDENTITY_FILE
         known = self._recorded(store)
         if known is not None:
@@ -93,12 +99,15 @@ class Mounts:
 
 
 def recorded(txn: Txn, store: str) -> str | None:
-    """The ID of the directory that the store with this name has used."""
+    """Return the directory ID that is recorded for the data store, or None before its first use."""
     found: str | None = txn.row("meta", f"data_store.{store}".encode())
     return found
 
 
 def identity_in(directory: Path) -> str | None:
-    """What the store's directory calls itself. Further lines tell a copy from its original (`places`)."""
+    """Return the directory's ID, which is the first line of its file `store.id`; None if there is none.
+
+    Further lines distinguish a copied store from its original (`places`).
+    """
     file = directory / IDENTITY_FILE
     return (file.read_text().strip().partition("\n")[0] or None) if file.exists() else None

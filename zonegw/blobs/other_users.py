@@ -1,7 +1,7 @@
-"""Finds the images that still use an adopted object which is about to be deleted.
+"""Finds the images that still use an object, adopted from another service, that is about to be deleted.
 
-The key of data that a gateway has written is their name, and belongs to one image. But several keys can name one
-adopted object: those of several images, and those of several zones whose stores are one place.
+Data that a gateway has written have one key, which belongs to one image. But several keys can refer to one adopted
+object: keys of several images, and keys of several zones whose stores are the same storage.
 """
 
 import re
@@ -31,7 +31,10 @@ class Registry(Protocol):
 
 
 class User(NamedTuple):
-    """An image that has an object of that name. Unless it `is_certain`, the object may be in another place."""
+    """Another image whose location has the same object name as data that are about to be deleted.
+
+    `is_certain` is False if it is not known whether both stores are the same storage.
+    """
 
     uuid: str
     zone: str
@@ -40,9 +43,10 @@ class User(NamedTuple):
 
 
 class OtherUsers:
-    """Asks the registry for the image after which an object is named, and knows the others of the catalogue.
+    """Finds other images that use an object adopted from Glance, so that garbage collection doesn't delete it.
 
-    Only an import makes those. They are searched for once, and then noted as they arrive.
+    It asks the registry for the image whose UUID is the object's name. Other users can only come from an import. They
+    are found by one scan of the catalogue, and then indexed as they arrive.
     """
 
     def __init__(self, db: Database, places: Places, registry: Registry) -> None:
@@ -61,14 +65,19 @@ class OtherUsers:
         self._resyncs += 1
 
     def _note(self, key: bytes, row: bytes) -> None:
-        """The row is not decoded."""
+        """Index a catalogue row's image under the names of the adopted objects that it mentions, without decoding the
+        row.
+        """
         for name in _names_in(row):
             if name.lower() != (uuid := uuid_text(key)):
                 self._by_name[name].add(uuid)
 
     async def of(self, stores: dict[str, str]) -> dict[str, User]:
-        """The user of each object that has one. `stores` has the store of each key. Raises RegistryAway,
-        RegistryRefused while the link is up."""
+        """Return, for each data key whose object another image may use, one such image.
+
+        `stores` maps the keys to their store names. Raises RegistryAway or RegistryRefused if a request fails; none is
+        sent while the registry link is down.
+        """
         names = {_name(key) for key in stores}
         images = await self._naming(names) if names else {}
         if self._registry.up:
@@ -114,5 +123,5 @@ def _names_in(row: bytes) -> Iterator[str]:
 
 
 def _name(key: str) -> str:
-    """Without the directory or container, which another zone may number in another way."""
+    """Return the key's object name without its directory or container suffix, which may differ in another zone."""
     return split_place(keys.name_of(key))[0]

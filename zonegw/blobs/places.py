@@ -1,7 +1,7 @@
-"""Places: which of this zone's data stores are also stores of other zones, under whatever name and address.
+"""Detects which of this zone's data stores are the same physical storage (*place*) as a store of another zone.
 
-A Ceph pool is known by its cluster's fsid and its name. Any other store is known by the content of its object
-`store.id`, which the first gateway that misses it writes. The registry collects these IDs from feature level 5 on.
+A Ceph pool is identified by its cluster's fsid and its name. Any other store is identified by the content of its object
+`store.id`, which the first gateway to find it missing writes. The registry collects these IDs from feature level 5 on.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from zonegw.stores.interface import DataStore, Identified, placed
 logger = logging.getLogger(__name__)
 
 LEVEL = 5
-# Two zones may both miss the object and write it. The later one wins, so each reads it only after this time.
+# Two zones may both write the missing object. The later write wins, so each zone reads it only after this time.
 _SETTLE_S = 1.0
 _IDENTITY_MAX_BYTES = 4096
 _UNKNOWN = ""
@@ -47,12 +47,18 @@ class Registry(Protocol):
 
 
 def shared(txn: Txn) -> dict[str, dict[str, Place]]:
-    """The places of the zones that share one, as the registry last reported them. A restore needs no registry."""
+    """Return the storage IDs, by zone and store, of the zones that share storage, as the registry last reported them.
+
+    They are saved locally, so that restoring a server needs no registry.
+    """
     return txn.row("meta", _SHARED) or {}
 
 
 class Places:
-    """What the registry has last said of the places, by zone and store. `run` keeps that and the registry current."""
+    """Identifies the physical storage behind this zone's data stores, to detect stores that zones have in common.
+
+    `run` reports the IDs to the registry, and keeps the IDs of other zones up to date.
+    """
 
     def __init__(self, config: Config, store: Store, own: OwnStores, registry: Registry) -> None:
         self._store = store
@@ -68,7 +74,7 @@ class Places:
         registry.on_position(lambda _position, _age_s: self._heard.set())
 
     def is_same(self, store: str, zone: str, other: str) -> bool | None:
-        """Whether this zone's `store` and the store `other` of `zone` are one place; None if that is not known."""
+        """Return whether this zone's `store` and the store `other` of `zone` are the same storage; None if unknown."""
         if (zone, other) == (self._own.zone, store):
             return True
         ours = self._known(self._own.zone, store)
@@ -80,7 +86,9 @@ class Places:
         return {_UNKNOWN} if place is None else set(place["ids"])
 
     def rival(self, store: str) -> tuple[str, str] | None:
-        """Zone and name of another zone's own store that is the same place."""
+        """Return (zone, store name) if another zone uses the same storage as `store` for its own data; otherwise
+        None.
+        """
         others = ((zone, places) for zone, places in self._zones.items() if zone != self._own.zone)
         used = ((zone, name) for zone, places in others for name, place in places.items() if place["is_used"])
         return next((one for one in used if self.is_same(store, *one)), None)
@@ -100,7 +108,7 @@ class Places:
         )
 
     async def run(self) -> None:
-        """Never returns."""
+        """Periodically identify this zone's stores, and exchange the IDs with the registry. Runs until cancelled."""
         while True:
             await self._heard.wait()
             self._heard.clear()
@@ -110,15 +118,19 @@ class Places:
                 await asyncio.sleep(self._limits.zones_refresh_s * (1 + self._registry.slack_s))
 
     async def report(self, *, anew: bool = False) -> None:
-        """Identify the stores that are not known yet, or all `anew`, and `exchange`."""
+        """Determine the missing storage IDs of this zone's stores, or all with `anew`, and send them to the
+        registry.
+        """
         if self._registry.level >= LEVEL:
             async with self._turn:
                 await asyncio.gather(*(self._identify(name) for name, ids in self._ids.items() if anew or ids is None))
             await self.exchange()
 
     async def exchange(self, zones: Collection[str] = ()) -> None:
-        """Tell the registry what is known, and learn the places of the zones that share one, and of these `zones`.
-        Raises RegistryAway, RegistryRefused."""
+        """Send this zone's storage IDs to the registry, and get those of `zones` and of the zones that share storage.
+
+        Raises RegistryAway, RegistryRefused.
+        """
         if self._registry.level >= LEVEL:
             self._zones = await self._registry.set_places(dict(self._ids), sorted(zones))
             sharing = {zone: self._zones[zone] for zone in recovery_points.zones_sharing_storage(self._zones)}
@@ -127,7 +139,9 @@ class Places:
                     txn.put_row("meta", _SHARED, sharing)
 
     async def _identify(self, name: str) -> None:
-        """A store that does not answer keeps its IDs; its own check reports it."""
+        """Determine the storage IDs of one store. If it doesn't respond, keep the old IDs; its health check reports
+        it.
+        """
         store = self._own.get(name)
         try:
             async with asyncio.timeout(self._limits.store_idle_max_s):
@@ -147,7 +161,7 @@ class Places:
 
 
 async def _marker(store: DataStore, name: str) -> bytes:
-    """The content of the object with this name; empty if it is missing, and the store may only be read."""
+    """Return the content of the store's ID object `name`, and create it first if it is missing; b"" if that fails."""
 
     async def body() -> AsyncIterator[bytes]:
         yield new

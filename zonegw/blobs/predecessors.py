@@ -1,7 +1,8 @@
-"""Predecessors: while this zone waits for the data of a new build, the build that last had its name stands in.
+"""Serves the previous build of a public image under its old name while this zone waits for the new build's data.
 
-This module collects the evidence, and `zonegw.blobs.stand_in` decides. The evidence comes from the zone's database,
-so each gateway of a group gives the same response, and a deactivation takes effect with its own commit.
+The previous build is the *predecessor*, and it *stands in* for its successor. This module collects the facts, and
+`zonegw.blobs.stand_in` decides. The facts come from the zone's database, so each gateway of a group gives the same
+response, and a deactivation takes effect with its own commit.
 """
 
 from collections import defaultdict
@@ -26,9 +27,10 @@ _NEEDED = ("stands_in", "on_demand", "swap", "uploading")
 
 
 class Rollout(NamedTuple):
-    """A name that has moved between builds of one owner and architecture. The `formers` had it, the latest first.
+    """The state of an image name that has moved between builds of one owner and architecture.
 
-    The `decision` is on the `predecessor`. `has_arrived`: the successor has the name, and its data are here.
+    `formers` are the builds that had the name, latest first. `decision` states whether one of them, the `predecessor`,
+    is served in place of the new build. `has_arrived` means that the new build has the name, and its data are here.
     """
 
     formers: list[Former]
@@ -38,13 +40,15 @@ class Rollout(NamedTuple):
 
     @property
     def needs_predecessor(self) -> bool:
-        """Whether the predecessor stands in, or is likely to, so that its data must stay."""
+        """Whether the previous build's data must stay, because it is served in place of the new one, or soon may be."""
         return self.decision.verdict in _NEEDED
 
 
 class StandIn(NamedTuple):
-    """`image` is the predecessor as tenants see it, in place of the images with the UUIDs in `replaces`. One that is
-    not `is_listed` is deleted, and only found by those who have looked up its UUID a moment ago."""
+    """A previous build that tenants see under its old name, in place of the images whose UUIDs are in `replaces`.
+
+    If `is_listed` is False, the build is deleted and can only be found by ID, for clients that have just looked it up.
+    """
 
     image: Image
     replaces: tuple[str, ...]
@@ -52,7 +56,10 @@ class StandIn(NamedTuple):
 
 
 class Predecessors:
-    """Works at any gateway of a group."""
+    """Determines which previous builds of public images are served in place of new builds whose data are not here yet.
+
+    It works at any gateway of a group.
+    """
 
     def __init__(self, db: Database, own: OwnStores, cache: DataCache) -> None:
         self._config = db.config
@@ -61,16 +68,17 @@ class Predecessors:
         self._own = own
         self._cache = cache
         self._version: object = None
-        self._has_names: tuple[object, bool] = None, True  # at that version of the store; it saves each GET a scan
+        # Whether any former names exist, cached by database version to save each GET a scan.
+        self._has_names: tuple[object, bool] = None, True
         self._stand_ins: dict[str, StandIn] = {}
 
     def prefetches(self, txn: Txn) -> bool:
-        """Whether this zone is configured to hold the public images."""
+        """Return whether this zone is configured to hold the data of public images."""
         rules = self._config.cache.prefetch
         return holds_public(self._config, txn) or (rules is not None and "public" in rules.visibility)
 
     def is_stored(self, txn: Txn, image: Image) -> bool:
-        """Whether a store of this zone has the data, as far as the ledger knows."""
+        """Return whether a store of this zone has the image's data intact, as far as the ledger knows."""
         own = self._own
         return any(
             (at["zone"], at["status"]) == (own.zone, "active")
@@ -82,7 +90,7 @@ class Predecessors:
         )
 
     def holds(self, txn: Txn, image: Image) -> bool:
-        """Whether the image can be downloaded during a partition."""
+        """Return whether the image's data are in this zone's stores or this cache, and so usable during a partition."""
         return self.is_stored(txn, image) or self._cache.has(image["locations"])
 
     def rollouts(self, txn: Txn) -> list[Rollout]:
@@ -154,7 +162,10 @@ class Predecessors:
                 former_names.remove(txn, row)
 
     def _is_worth_retaining(self, txn: Txn, former: Former, *, is_remote: bool) -> bool:
-        """Whether a deleted build may have to stand in. `is_remote`: another zone has published or deleted it."""
+        """Return whether to keep a deleted build's data, because it may have to be served in place of its successor.
+
+        `is_remote` means that another zone has published or deleted it.
+        """
         rivals = self._rivals(txn, former.row["name"], with_suffix=True)
         verdict = decide([former], rivals, self._own.zone).verdict
         if verdict != "no_successor":
@@ -167,11 +178,17 @@ class Predecessors:
     # For readers.
 
     def version(self) -> object:
-        """Stays equal for as long as the committed view and the `stand_ins` do."""
+        """Return a cache key that changes whenever the committed database or the result of `stand_ins` may have
+        changed.
+        """
         return self._store.version(), self._cache.version
 
     def find(self, who: Identity, uuid: str) -> Image | None:
-        """Services find a deleted predecessor too: they may ask with their own account for a tenant's choice."""
+        """Return the previous build `uuid` as the caller sees it while it replaces a new build; otherwise None.
+
+        Service accounts find a deleted build even as administrators, since they may look up an image that a tenant
+        chose.
+        """
         read = self._store.committed()
         if (version := self._store.version()) != self._has_names[0]:
             self._has_names = version, former_names.exist(read)
@@ -185,7 +202,10 @@ class Predecessors:
         return next((entry.image for entry in self.stand_ins(who).values() if entry.image["number"] == number), None)
 
     def stand_ins(self, who: Identity) -> dict[str, StandIn]:
-        """By the predecessor's UUID. Owners and administrators get none: their jobs would import the build again."""
+        """Return, by UUID, the previous builds that the caller sees in place of new builds.
+
+        Administrators and a build's owner don't see it, because their jobs would import the new build again.
+        """
         found = {} if who.is_admin else self._all()
         return {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
 

@@ -21,7 +21,10 @@ from zonegw.stores.disk import File
 
 
 class Reader:
-    """Reads the committed view only, so it works at any gateway."""
+    """Finds an image's data in the nearest source: this zone's stores, the data cache, or another zone.
+
+    It reads only committed state, so it works at any gateway of a group.
+    """
 
     def __init__(self, store: Store, own: OwnStores, cache: DataCache, checks: Checks) -> None:
         self._store = store
@@ -30,12 +33,17 @@ class Reader:
         self._checks = checks
 
     def in_this_zone(self, image: Image) -> list[Location]:
-        """The image's locations in this zone whose data are really the image's."""
+        """Return the image's locations in this zone, without those whose data the ledger attributes to something
+        else.
+        """
         read = self._store.committed()
         return [at for at in image["locations"] if at["zone"] == self._own.zone and owners.owns(read, image, at)]
 
     async def open(self, image: Image) -> Data:
-        """The data of an image. Raises NotFound if it has none, Unavailable."""
+        """Return the image's data from the nearest source, fetching them from another zone if necessary.
+
+        Raises NotFound if the image has no data, and Unavailable if no source can provide them.
+        """
         problem: Unavailable | None = None
         for location in self.in_this_zone(image):
             try:
@@ -55,7 +63,10 @@ class Reader:
             raise problem or error from None
 
     async def without_link(self, image: Image) -> Data | None:
-        """The data of an image, if a store of this zone or the cache can give all of them now."""
+        """Return the image's data if this zone's stores or caches have them complete; None otherwise.
+
+        No other zone is contacted.
+        """
         for location in self.in_this_zone(image):
             with suppress(Unavailable):  # not `find`: a repair must not set off the next search
                 if (found := await self._in_store(location["store"], location["key"], location["size"])) is not None:
@@ -69,8 +80,10 @@ class Reader:
         return None
 
     async def find(self, location: Location) -> Data | None:
-        """The data at a location of this zone. If that contradicts its status, the leader looks for lost data. Raises
-        Unavailable."""
+        """Return the data at a location in this zone, or None if they are missing or corrupt. Raises Unavailable.
+
+        A result that contradicts the location's status makes the leader search for lost data.
+        """
         found = await self._in_store(store := location["store"], location["key"], location["size"])
         if found is None and self._own.is_absent(store):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
@@ -78,8 +91,11 @@ class Reader:
         return found
 
     async def for_zone(self, key: str) -> Data | None:
-        """The data with this key, for another zone. Cached ones too: their own zone may have lost them. Raises
-        Unavailable if a store that may have them is down."""
+        """Return the data under `key` for another zone's request, or None if this zone lacks them.
+
+        Cached data count too, because their home zone may have lost them. Raises Unavailable if a store that may have
+        them is down.
+        """
         problem: Unavailable | None = None
         known = self._known(key)
         for name in self._own.by_speed() if known else ():
@@ -95,8 +111,10 @@ class Reader:
         return found
 
     def _known(self, key: str) -> str:
-        """The ledger's key for these data; empty for a made-up one. When borrowed data become owned, another zone
-        learns their new key earlier or later than this one."""
+        """Translate a requested key to the form that the ledger has; "" for an adopted object that it doesn't know.
+
+        When a `.borrowed.` key becomes `.owned.`, another zone may learn of that earlier or later than this one.
+        """
         if not keys.is_adopted(key):
             return key
         either = (f"{key[:32]}.{kind}.{keys.name_of(key)}" for kind in ("owned", "borrowed"))
@@ -111,7 +129,7 @@ class Reader:
         return await self._own.find_elsewhere(name, key, size)
 
     async def _through_cache(self, image: Image) -> Data:
-        for _ in range(2):  # a damaged file is fetched again
+        for _ in range(2):  # a corrupt file is fetched again
             if found := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
                 return found
         raise DataUnavailable("the image data can't be read now; try again", cause="the cache has lost them twice")

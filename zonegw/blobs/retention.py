@@ -1,4 +1,4 @@
-"""Retention: the one decision whether this zone keeps image data that it was told to delete, or that seem unused.
+"""Decides whether this zone must keep image data that were deleted, or that seem unused.
 
 Data are deleted only on positive evidence. The registry, the zone's database and the data store can each be rolled
 back, so whatever is unknown is a reason to retain. `zonegw.blobs.evidence` collects the facts.
@@ -12,7 +12,7 @@ from zonegw.records import GarbageRow, Standing
 
 
 class Reason(Enum):
-    """Why data are retained, and `until` when."""
+    """A reason to retain data, with a `label` for operators and the condition `until` which it holds."""
 
     IN_USE = "in use", "the image that has the data is deleted"
     UNDECIDED = "possibly a last copy", "the registry has been asked about its server"
@@ -30,9 +30,14 @@ class Reason(Enum):
 
 
 class Evidence(NamedTuple):
-    """What is known of some data. `left_s` remain of their retention period. `is_confirmed`: the registry can be asked
-    whether an image has them, or can't know of them. `is_shared`: their object may have another user.
-    `is_predecessor`: their image stands in for a newer build."""
+    """The facts that decide whether some image data may be deleted.
+
+    - `standing`: the status of their image, such as live, deleted or last copy.
+    - `left_s`: the rest of their retention period.
+    - `is_confirmed`: the registry can be asked whether an image uses them, or it can't know of them.
+    - `is_shared`: another image or zone may use their object.
+    - `is_predecessor`: their image is served in place of a newer build.
+    """
 
     standing: Standing
     left_s: float = 0
@@ -55,20 +60,22 @@ GROUNDS: Mapping[Standing, str] = {
     "unneeded": "the image was deleted, and no rule sends its server's backups here any more",
     "spare": "it was prefetched and has given up its space; a permanent copy exists",
 }
-"""The only standings that permit a deletion, each as the log states it."""
+"""The only retention statuses that permit a deletion, each with the reason that is logged for it."""
 
 OF_OPERATOR = frozenset(Reason) - {Reason.IN_USE, Reason.SHARED}
 """The reasons that an operator on the zone's machine can waive."""
 
 
 def is_revocable(row: GarbageRow) -> bool:
-    """Whether the data are garbage only because they were no last copy. A rollback can make them the last copy again,
-    so each later step of their removal asks the registry once more."""
+    """Return whether the data are garbage only because they were not a last copy.
+
+    A rollback can make them the last copy again, so each later stage of their removal asks the registry once more.
+    """
     return row.get("ground") in (GROUNDS["superseded"], GROUNDS["given_up"], GROUNDS["unneeded"])
 
 
 def reasons(evidence: Evidence, waived: Collection[Reason] = ()) -> list[Reason]:
-    """Why the data must be retained. They may be deleted only if the list is empty."""
+    """Return the reasons to retain the data, except the `waived` ones. Delete the data only if the list is empty."""
     found = []
     if evidence.standing not in GROUNDS:
         found.append(_RETAINING.get(evidence.standing, Reason.UNDECIDED))

@@ -1,8 +1,8 @@
-"""The scrub: reads all image data once in `[scrub] period_h`, at a bounded rate, and has damaged copies replaced.
+"""The scrub: verifies all image data once per `[scrub] period_h`, at a bounded rate, and replaces corrupt copies.
 
-Each gateway reads its own disks and its cache, and the leader also the stores that all share. A pass goes on where it
-was after a restart. A gateway replaces its damaged files from the others of its group. If none has the data, they are
-lost to the zone, and `zonegw.copies.lost_data` fetches them from another store or zone.
+Each gateway reads its own disks and its cache; the leader also reads the shared stores. A pass resumes after a restart.
+A gateway replaces its corrupt files from the other gateways of its group. If none has the data, they are lost to the
+zone, and `zonegw.copies.lost_data` fetches them from another store or zone.
 """
 
 import asyncio
@@ -39,33 +39,39 @@ LOOK_S = 1.0
 _SETTLE_S = 600.0
 _SAVE_US = 60_000_000
 _HOUR_US = 3_600_000_000
-# What the look for one key counts as.
+# The cost of looking up one key, in bytes of the rate limit.
 LOOK_BYTES = 64 << 10
-# Before the name of a family, in a position after all keys and packs.
+# The prefix of a saved position that names a family of manifests. It sorts after all keys and packs.
 _LISTED = "~~"
-# A pass waits so long for a store that fails, or for this part of a short period. Then it leaves the store unverified.
+# A pass waits this long for a failing store, or this fraction of a short period. Then it leaves the store unverified.
 _PATIENCE_S = 3600.0
 _PATIENCE_PART = 0.1
 _RETRY_MAX_S = 60.0
-# The throughput of a pass is known after this part of the period.
+# The throughput of a pass counts as measured after this fraction of the period.
 _MEASURED_PART = 0.1
 
 
 class Recheck(Step[None]):
-    """A gateway has found that copies are missing. With `remote`, they may be in a store without files. With `scrub`,
-    a pass over the shared stores begins too."""
+    """A step that makes the leader search for lost data, because a gateway has found copies missing.
+
+    With `remote`, the search includes Swift, S3 and Ceph stores. With `scrub`, a scrub of the shared stores starts too.
+    """
 
     scrub: bool = False
     remote: bool = False
 
 
 class _Position(TypedDict):
-    """`after` is the last key that was checked; None between two passes. `packs_us` has, by store, when the last pass
-    began that has read all its packs, and `verified_us` the same for all its data.
+    """The saved progress of a scrub pass, and the results of earlier passes.
 
-    The pass under way has read `read_bytes`, and so far everything in the stores of `gapless`. Their values are its
-    `began_us`, since an earlier release keeps these fields when it begins a pass. `knows_keys`: the database had caught
-    up with the registry when the pass began."""
+    - `after`: the last key that was checked; None between two passes.
+    - `packs_us`: by store, the start time of the last pass that read all its packs.
+    - `verified_us`: by store, the start time of the last pass that read all its data.
+    - `gapless`: the stores in which the current pass has skipped nothing so far. Each value is the pass's `began_us`,
+      since an earlier release leaves this field unchanged when it starts a pass.
+    - `knows_keys`: the database had caught up with the registry when the pass started.
+    - `read_bytes`: the bytes that the current pass has read.
+    """
 
     began_us: int
     ended_us: int | None
@@ -78,7 +84,9 @@ class _Position(TypedDict):
 
 
 class _Pass:
-    """The passes over some `stores`, whose position is the row `name` in the table `meta` of `database`."""
+    """The recurring scrub pass over a set of `stores`. Its progress is saved in `database`, in the `meta` row
+    `name`.
+    """
 
     def __init__(self, database: Store, name: bytes, stores: list[str]) -> None:
         self._database = database
@@ -98,7 +106,9 @@ class _Pass:
 
 
 class Scrub:
-    """`local` is this machine's database."""
+    """Verifies the stored image data periodically, and replaces corrupt files. `local` is this machine's own
+    database.
+    """
 
     def __init__(self, db: Database, local: Store, own: OwnStores, mounts: Mounts, checks: Checks, ask: Ask) -> None:
         self._db = db
@@ -124,16 +134,20 @@ class Scrub:
         self._own.remote_rechecks += step.remote or step.scrub
         self._shared.is_wanted |= step.scrub
         for store in manifests.usage(self._store.read()) if step.scrub else ():
-            with self._store.transaction() as txn:  # it finds missing packs
+            with self._store.transaction() as txn:  # a full pass finds missing packs
                 manifests.want_pass(txn, store)
 
     async def begin(self) -> None:
-        """Begin a pass now, or after the one under way."""
+        """Request a scrub pass, which starts now or after the running one."""
         self._disks.is_wanted = True
         await self._ask(Recheck(scrub=True))
 
     def trust(self, store: str) -> Trust:
-        """A pass that takes a whole period has verified its first pack two periods before the next one ends."""
+        """Return the rule for which packs in `store` a new image may reuse without verifying them.
+
+        A verification is valid for two scrub periods: that much time lies between the start of one slow pass and the
+        end of the next.
+        """
         scrubbed_us = max(one.position().get("packs_us", {}).get(store, 0) for one in (self._disks, self._shared))
         now_us = self._now_us()
         return Trust(self._store.committed, store, scrubbed_us, max(0, now_us - int(2 * self._period_us)), now_us)
@@ -141,7 +155,7 @@ class Scrub:
     # Status.
 
     def damaged(self) -> list[str]:
-        """The keys of the damaged copies that this gateway knows, and that are not replaced yet."""
+        """Return the keys of the corrupt copies that this gateway knows of, and that are not replaced yet."""
         aside = [key for files in self._own.files() for key in sorted(files.damaged)]
         return aside + owners.damaged(self._store.committed())
 
@@ -164,7 +178,10 @@ class Scrub:
         }
 
     def verified(self, *, shared: bool) -> dict[str, int]:
-        """By store, when the last pass began that has read all of it: of the shared stores, or of this gateway's."""
+        """Return, by store, the start time of the last pass that verified all its data, in microseconds.
+
+        `shared` selects the shared stores; otherwise the result covers this gateway's own disks.
+        """
         over = self._shared if shared else self._disks
         return {store: at_us for store, at_us in over.position().get("verified_us", {}).items() if store in over.stores}
 
@@ -172,12 +189,14 @@ class Scrub:
         return [self._disks, self._shared] if self._store.is_writable and self._shared.stores else [self._disks]
 
     def stores_by_pass(self) -> list[list[str]]:
-        """The stores that this gateway reads."""
+        """Return the names of the stores that this gateway scrubs, as one list for each of its passes."""
         return [over.stores for over in self._own_passes()]
 
     def progress(self) -> tuple[int, float]:
-        """The bytes that this gateway's running passes have read; and its average bytes per second, which are infinite
-        until a pass has run long enough to tell."""
+        """Return the bytes that this gateway's running passes have read, and their average bytes per second.
+
+        The throughput is infinite until a pass has run long enough to measure it.
+        """
         read_bytes = 0
         rate = 0.0
         is_known = False
@@ -192,7 +211,9 @@ class Scrub:
     # Tasks.
 
     async def run(self) -> None:
-        """Never returns."""
+        """Run the scrub passes, the queued checks of downloaded files, and the repair of corrupt files, until
+        cancelled.
+        """
         async with asyncio.TaskGroup() as group:
             for over in self._own_passes():
                 group.create_task(self._passes(over))
@@ -257,8 +278,10 @@ class Scrub:
     async def _insist(
         self, over: _Pass, position: _Position, store: str, what: str, check: Callable[[], Awaitable[None]]
     ) -> None:
-        """Repeat a check that fails, so that a short outage doesn't void a pass of weeks. After too long, or once
-        another pass is wanted, the store has a gap in this pass."""
+        """Run `check`, and retry it on failure, so that a short outage doesn't invalidate a pass that takes weeks.
+
+        After a timeout, or once a new pass is requested, give up: this pass then doesn't count as verifying `store`.
+        """
         left_s = min(_PATIENCE_S, _PATIENCE_PART * self._period_us / 1e6)
         backoff = Backoff(LOOK_S, _RETRY_MAX_S)
         while True:
@@ -274,7 +297,9 @@ class Scrub:
             left_s -= pause_s
 
     async def _require_mounted(self, store: str) -> None:
-        """A directory that is not mounted only seems empty."""
+        """Raise DataUnavailable if the store's directory is unmounted or hangs. Unmounted, it would merely seem
+        empty.
+        """
         files = self._own.get(store)
         if isinstance(files, FilesystemStore) and (files.is_absent or not await files.reachable()):
             raise DataUnavailable("its disk is not mounted, or hangs")
@@ -289,7 +314,10 @@ class Scrub:
             _count(position, data.size)
 
     async def _check_store(self, store: str, over: _Pass, position: _Position) -> None:
-        """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
+        """Verify each pack and manifest of the store once, then check that the store is still reachable.
+
+        Resuming relies on listings being ordered by at least the first two characters of the names.
+        """
         if self._own.may_have_manifests(store):
             here = self._own.pack_stores[store].places()[0]
             saved_us = self._now_us()
@@ -310,7 +338,7 @@ class Scrub:
             raise DataUnavailable("the store does not respond")
 
     async def _check_container(self, store: str, copy: pack_store.Copy) -> None:
-        """A finding is durable before the pass goes on."""
+        """Verify one pack or manifest. If it is corrupt, record that durably at the leader before returning."""
         with suppress(NotFound):
             if (index := await copy.verified_index()) is None or index.lost:
                 self._own.pack_stores[store].suspect(container := layout.id_of(copy.name))
@@ -319,7 +347,11 @@ class Scrub:
             self._checks.findings.checked_bytes += copy.size
 
     async def _check_listed(self, over: _Pass, position: _Position) -> None:
-        """The sha512 of each server's latest copy that came by lists of chunks; if that is wrong, of those before."""
+        """Verify the sha512 of each server's latest copy that was assembled from chunk lists, and so was never hashed
+        here.
+
+        If that copy fails, continue with the server's earlier ones.
+        """
         read = self._store.committed
         saved_us = self._now_us()
         after = position["after"] or ""
@@ -346,7 +378,7 @@ class Scrub:
                 await self._checks.check(copy, data)
 
     async def _acquit(self, files: FilesystemStore, key: str) -> None:
-        """Put back a file that reads well again: the fault was in the way to the disk."""
+        """Move a quarantined file back if its sha512 is right again: the fault was in the I/O path, not in the data."""
         with _attempt(f"the check of data {key}"):
             found = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
             if found == self._checks.expected(Copy(files.name, key)):

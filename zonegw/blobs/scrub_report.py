@@ -1,4 +1,4 @@
-"""What the scrub has verified in the whole zone, and whether it keeps its period."""
+"""Reports when the scrub last verified each of the zone's stores, and whether it is fast enough for its period."""
 
 import asyncio
 import math
@@ -17,14 +17,14 @@ from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 
 LEVEL = 6
-# A count of the data is followed by a pause of so many times its duration.
+# After each count of the data, pause for this many times its duration.
 _REST = 200
 _REST_MAX_S = 3600.0
 _KEYS_AT_ONCE = 64
 
 
 class NoteVerified(Step[None]):
-    """By store, when a gateway of a group has last verified its own disks."""
+    """A step that reports to the leader when a gateway last verified each store on its own disks."""
 
     gateway: str
     verified_us: dict[str, int]
@@ -50,8 +50,11 @@ class Verified:
         return self._db.store.committed().row("meta", _key(gateway)) or {}
 
     def of_zone(self) -> dict[str, int]:
-        """By store, in microseconds. Files on the disks of a group have the oldest time of all its gateways. A store is
-        left out if it was never verified, or only by a clock that was ahead."""
+        """Return when each store was last verified completely, in microseconds since the Unix epoch.
+
+        A store on the separate disks of a group has the oldest time of all gateways. A store is left out if it was
+        never verified, or if its time is in the future.
+        """
         times = self._scrub.verified(shared=False)
         now_us = self._db.now_us()
         for noted in map(self._noted, self._own.gateways()[1:]):
@@ -60,7 +63,7 @@ class Verified:
         return {store: at_us for store, at_us in sorted(times.items()) if 0 < at_us <= now_us}
 
     async def run(self) -> None:
-        """Keep this gateway's times in the database of its group; never returns."""
+        """Report this gateway's verification times to its group's leader whenever they change. Runs until cancelled."""
         while True:
             await asyncio.sleep(scrub.LOOK_S)
             gateways = self._own.gateways()
@@ -86,7 +89,9 @@ class Throughput:
         self._data_bytes = 0
 
     def _rates(self) -> tuple[int, int]:
-        """The needed and the present bytes per second."""
+        """Return the throughput that the scrub needs to keep its period, and its actual throughput, in bytes per
+        second.
+        """
         read_bytes, measured = self._scrub.progress()
         needed = max(self._data_bytes, read_bytes) / (self._rules.period_h * 3600)
         return math.ceil(needed), int(min(self._rules.bytes_per_s, measured))
@@ -106,7 +111,7 @@ class Throughput:
         return f"{needs}, but has averaged {present} in this pass: look for a slow or unreachable data store"
 
     async def run(self) -> None:
-        """Count the data again and again; never returns."""
+        """Periodically recompute how many bytes the scrub must read in one period. Runs until cancelled."""
         while True:
             await asyncio.sleep(scrub.LOOK_S)
             began = time.monotonic()
@@ -114,7 +119,7 @@ class Throughput:
             await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
 
     async def _count(self) -> int:
-        """The bytes that the passes of one period read. It sends no request to a store."""
+        """Estimate the bytes that this gateway's scrub reads in one period, without sending requests to the stores."""
         db = self._db
         key = ""
         count = 0
@@ -134,8 +139,8 @@ class Throughput:
                 await asyncio.sleep(0)
         usage = manifests.usage(rows)
         sizes.update({store: totals.stored_bytes for store, totals in usage.items()})
-        # A store in files doesn't count adopted files, and a gateway of a group has only a part of the zone's.
+        # A file store's usage omits adopted files, and a gateway of a group has only some of the zone's files.
         stored = sum(max(files.get(store, 0), sizes[store] * self._own.is_shared(store)) for store in stores)
-        # A manifest and the last pack of its image may be smaller than what their requests count as.
+        # A manifest and its image's last pack may be smaller than the minimum that the scrub charges per object.
         looks = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
         return stored + sum(size for _, size in latest.values()) + looks * scrub.LOOK_BYTES + self._cache.used_bytes

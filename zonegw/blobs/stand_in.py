@@ -1,4 +1,4 @@
-"""The rule for predecessors: whether an earlier build stands in under its former name, and why.
+"""Decides whether tenants see an earlier build of an image under its former name (it *stands in*), and why.
 
 `decide` is a pure function. Clients' reads, the status and the zone's report to the registry all use its verdict.
 """
@@ -10,12 +10,13 @@ from raftreg.service.public_images import BEFORE_DATA, Verdict, architecture
 from zonegw.database.former_names import FormerName
 from zonegw.records import Image
 
-# What a swap appends to a name: a date or version, "old" or "new". Other words mark another image, or an end of life.
+# The suffixes that tools append when they swap two builds' names: a date or version, "old" or "new". Other words mark
+# another image, or an end of life.
 _BUILD_SUFFIX = re.compile(r"[ ._(-]+(v?[0-9][^ ]*|old|new)\)?", re.IGNORECASE)
 
 
 class Former(NamedTuple):
-    """An earlier build of a name. `image` is its last state, or None if the zone may have missed a change of it.
+    """An earlier build that has lost its image name. `image` is its last state, or None if that may be outdated.
 
     `is_allowed`: its owner still lets all tenants of this zone download it, and no operator has withdrawn it.
     `is_held`: the zone has its data. `is_awaited`: tenants are to wait for the successor instead of fetching it.
@@ -33,16 +34,20 @@ class Former(NamedTuple):
 
 
 class Rival(NamedTuple):
-    """A listed public image whose name is the former name, or begins with it. `is_held`: the zone has its data."""
+    """A listed public image whose name equals or starts with an earlier build's former name.
+
+    `is_held` means that the zone has its data.
+    """
 
     image: Image
     is_held: bool
 
 
 class Decision(NamedTuple):
-    """A verdict on an earlier build. `successor` is the active build that has the name, or is about to get it.
+    """The verdict on whether an earlier build is served in place of a new one.
 
-    `replaces` has the UUIDs that tenants' lists omit while the earlier build stands in.
+    `successor` is the active build that has the name, or is about to get it. `replaces` has the UUIDs that tenants'
+    lists omit while the earlier build is served.
     """
 
     verdict: Verdict
@@ -56,9 +61,10 @@ def predecessor(formers: list[Former]) -> Former:
 
 
 def decide(formers: list[Former], rivals: list[Rival], zone: str) -> Decision:
-    """Decide whether the `predecessor` among the `formers` stands in for the tenants of `zone`.
+    """Decide whether the tenants of `zone` see an earlier build under its former name, in place of the new build.
 
-    The formers share name, owner and architecture. They come latest first, and so do the rivals with that name.
+    `formers` are the earlier builds with the same name, owner and architecture. `rivals` are the images that now have
+    the name, possibly with a suffix. Both the formers and the rivals with the exact name must be ordered latest first.
     """
     former = predecessor(formers)
     holders = [rival for rival in rivals if rival.image["name"] == former.row["name"] and _is_build(former, rival)]
@@ -84,7 +90,10 @@ def decide(formers: list[Former], rivals: list[Rival], zone: str) -> Decision:
 
 
 def swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None:
-    """Return the build that seems about to get the vacant name: another zone's build that has it with a suffix."""
+    """Return the build that seems about to get the name that `former` has lost, or None.
+
+    That is the newest active build from another zone that has the name plus a suffix such as a date or "new".
+    """
     name = former.row["name"]
     partners = []
     for rival in rivals:
@@ -98,14 +107,17 @@ def swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None
 
 
 def _is_build(former: Former, rival: Rival) -> bool:
-    """Whether the rival has the former build's owner and, if that is known, its architecture."""
+    """Return whether `rival` has the same owner as the former build and, if that is known, the same architecture."""
     if rival.image["owner"] != former.row["owner"]:
         return False
     return former.image is None or architecture(rival.image) == architecture(former.image)
 
 
 def _is_just_renamed(former: Former) -> bool:
-    """Whether the first rename of a swap, and nothing else, has just taken the name from the image."""
+    """Return whether the build has just been renamed with a suffix such as "old", and is still public and listed.
+
+    That is the first half of swapping names with a new build.
+    """
     row = former.row
     image = former.image
     if image is None or "deleted" in row or image["visibility"] != "public" or image["os_hidden"]:
@@ -114,6 +126,6 @@ def _is_just_renamed(former: Former) -> bool:
 
 
 def _has_build_suffix(image: Image, name: str) -> bool:
-    """Whether the image is named as a build of `name`, as "Debian 12 (20260101)" is of "Debian 12"."""
+    """Return whether the image is named as a build of `name`, as "Debian 12 (20260101)" is of "Debian 12"."""
     own_name = image["name"] or ""
     return own_name.startswith(name) and _BUILD_SUFFIX.fullmatch(own_name, len(name)) is not None

@@ -17,16 +17,19 @@ from zonegw.errors import ZoneRetired
 Result = TypeVar("Result")
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
-# How long complete data wait for a leader. Their client has sent them for minutes or hours, and won't again.
+# How long a complete upload waits for a leader. Its client has sent data for minutes or hours, and won't retry.
 FINISH_PATIENCE_S = 300.0
 
 
 class Step(msgspec.Struct, Generic[Result]):
-    """Gateways of different releases exchange these by their class names: add fields with defaults only."""
+    """The base class of a short, idempotent request to the zone's leader.
 
-    # How long a leader is waited for: some elections on a busy night.
+    Gateways of different releases exchange steps by their class names, so new fields must have defaults.
+    """
+
+    # How long to wait for a leader: enough for several elections under load.
     patience_s: ClassVar[float] = 10.0
-    # Whether a client must be told if the outcome is unknown.
+    # Whether an unknown outcome must be reported to the client.
     changes_image: ClassVar[bool] = False
 
     def patience(self) -> float:
@@ -37,7 +40,10 @@ Handlers = Mapping[type[Step[Any]], Callable[[Any], Coroutine[Any, Any, Any]]]
 
 
 class Ask(Protocol):
-    """Has the leader take a step. Raises its refusal, Unavailable without a leader, and OutcomeUnknown."""
+    """A function that sends a step to the zone's leader, and returns its result.
+
+    It raises the leader's refusal, Unavailable if there is no leader, or OutcomeUnknown.
+    """
 
     async def __call__(self, step: Step[Result], /) -> Result: ...
 
@@ -47,7 +53,7 @@ class Part(Protocol):
 
 
 class Steps:
-    """Takes steps on the zone's database."""
+    """Dispatches each step to its registered handler, which runs on the zone's database at the leader."""
 
     def __init__(self, store: Store, zone: str) -> None:
         self._store = store
@@ -60,7 +66,7 @@ class Steps:
         self.kinds = {kind.__name__: kind for kind in self._handlers}
 
     async def take(self, step: Step[Result], /) -> Result:
-        """Returns when the step is durable."""
+        """Execute the step, and return its result once its changes are durable."""
         return await self._store.writer(self._take, step)
 
     async def _take(self, step: Step[Result]) -> Result:
@@ -72,7 +78,7 @@ class Steps:
 
 
 class Body(Enum):
-    """The body of a request whose handler works `in_steps`."""
+    """The kind of request body that a route expects if its handler writes only through steps (`in_steps`)."""
 
     DATA = auto()
     DATA_OR_NONE = auto()  # without data, the request is an ordinary write
@@ -90,5 +96,5 @@ def in_steps(body: Body) -> Callable[[Handler], Handler]:
 
 
 def declared_body(handler: object) -> Body | None:
-    """None for a handler that doesn't work `in_steps`."""
+    """Return the kind of request body that `handler` has declared with `in_steps`, or None without that decorator."""
     return getattr(handler, "body_in_steps", None)

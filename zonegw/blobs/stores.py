@@ -38,9 +38,10 @@ GiveWay = Callable[[list[str], int, str], Awaitable[bool]]
 
 
 class OwnStores:
-    """`local` has the files for staged data; `offered` are the names of stores that accept new data.
+    """This zone's data stores by name, with reads, writes and deletes by data key.
 
-    Methods take keys, and give the stores names (`keys`). Borrowed data are never changed.
+    `local` is the file store for staged data. `offered` lists the stores that accept new data. Methods translate keys
+    to object names (`keys`), and never change borrowed data, which belong to another service.
     """
 
     def __init__(self, config: Config) -> None:
@@ -52,13 +53,13 @@ class OwnStores:
         self.aliases = {alias: entry.name for entry in entries for alias in entry.aliases}
         self.offered = list(made) or [DEFAULT_STORE]
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
-        # Files first: they answer without a round trip.
+        # Files first: they respond without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
         self._part_memory = PartMemory(config.limits, config.data_dir)
         self.checks = StoreChecks(self._stores.values(), config.limits)
-        # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
+        # Missing copies that this gateway has yet to report to the leader; and the reports that it has received.
         self.shortfalls = self.rechecks = 0
-        # The same for reads that contradict the catalogue. Only these have the stores without files asked again.
+        # The same two counts for reads that contradict the catalogue. Only these cause a search of remote stores.
         self.misses = self.remote_rechecks = 0
         self.scratch = config.data_dir
         self._wait_max_s = config.limits.upload_wait_max_s
@@ -68,7 +69,7 @@ class OwnStores:
             for name, store in self._stores.items()
             if store.kind in KINDS and name != STAGING
         }
-        # By store without files, why it has refused the last write.
+        # For each remote store that was full at the last write, the error message.
         self._refusals: dict[str, str] = {}
         self._give_way: GiveWay | None = None
         self._rows: Callable[[], Txn] | None = None
@@ -90,7 +91,7 @@ class OwnStores:
         return local
 
     def get(self, name: str) -> DataStore:
-        """Raises DataUnavailable for a store that is no longer configured."""
+        """Return the store with this name. Raises DataUnavailable if it is no longer configured."""
         if name not in self._stores:
             raise DataUnavailable(
                 f"zone {self.zone} no longer has a store {name!r:.80}", cause="put it back into zonegw.toml"
@@ -98,18 +99,18 @@ class OwnStores:
         return self._stores[name]
 
     def files(self) -> list[FilesystemStore]:
-        """The stores that have files."""
+        """Return the stores that are directories in a file system."""
         return [store for store in self._stores.values() if isinstance(store, FilesystemStore)]
 
     def remote(self) -> list[DataStore]:
-        """The stores without files."""
+        """Return the stores that are not directories: those in Swift, S3 and Ceph."""
         return [store for store in self._stores.values() if not isinstance(store, FilesystemStore)]
 
     def listing(self) -> list[Listing]:
         return [store for store in self._stores.values() if isinstance(store, Listing)]
 
     def by_speed(self) -> list[str]:
-        """The names of all stores: files first, unless their file system hangs."""
+        """Return all store names in the order to search them: the local store first, but hanging file systems last."""
         hanging = {store.name for store in self.files() if store.disk.problem}
         return sorted(self._stores, key=lambda name: name in hanging)
 
@@ -117,19 +118,25 @@ class OwnStores:
         return name in self._stores
 
     def is_absent(self, name: str) -> bool:
-        """Whether the store's directory at this gateway is not the one that it has used before (`mounts`)."""
+        """Return whether the store's directory is unmounted at this gateway, judging by its ID file (`mounts`)."""
         return any(store.name == name and store.is_absent for store in self.files())
 
     def is_shared(self, name: str) -> bool:
-        """Whether all gateways of the zone see the same objects in this store."""
+        """Return whether all gateways of the zone see the same objects in this store; always True for a single
+        gateway.
+        """
         return True
 
     def gateways(self) -> list[str]:
-        """The names of a group's gateways, this one first; none at a single gateway."""
+        """Return the names of the group's gateways, this one first. The list is empty for a single gateway."""
         return []
 
     def on_lack(self, give_way: GiveWay) -> None:
-        """`give_way(stores, size, key)` returns whether bytes are being freed in these stores for a write."""
+        """Register the callback that frees space when a store is full.
+
+        `give_way(stores, size, key)` returns whether `size` bytes are being freed in these stores for the write of
+        `key`.
+        """
 
         async def for_files(store: FilesystemStore, size: int, key: str) -> bool:
             is_over_quota = store.room() == store.max_bytes - store.used_bytes
@@ -144,7 +151,10 @@ class OwnStores:
         return any(store.lacks_room() for store in self.files())
 
     def full(self) -> str | None:
-        """Names the stores that refuse uploads. Of one without files that is known only when it has refused one."""
+        """Return a status message that names the full stores, or None if there are none.
+
+        A remote store is known to be full only after it has refused a write.
+        """
         found = {store.name: store.problem() for store in self.files()} | self._refusals
         return "; ".join(f"store {name}: {problem}" for name, problem in found.items() if problem) or None
 
@@ -152,17 +162,20 @@ class OwnStores:
         return name in self._stores and await self._stores[name].reachable()
 
     def chosen(self, name: str | None) -> DataStore:
-        """The store for new data; None means the default one. Raises BadRequest for a store that accepts none."""
+        """Return the store `name` for new data, or the default store for None.
+
+        Raises BadRequest if no such store accepts new data.
+        """
         if name is not None and name not in self.offered:
             raise BadRequest(f"zone {self.zone} has no store {name!r:.80}; there are: {', '.join(self.offered)}")
         return self._stores[name or self.default]
 
     def follow(self, rows: Callable[[], Txn]) -> None:
-        """`rows()` is the zone's database. It says where to look first for deduplicated data."""
+        """Register `rows()`, which reads the zone's database. Lookups use it to learn which data are deduplicated."""
         self._rows = rows
 
     def deduplicates(self, name: str) -> bool:
-        """Whether new data in this store become chunks."""
+        """Return whether new data in this store are deduplicated."""
         return name in self.deduplicating
 
     def may_have_manifests(self, name: str) -> bool:
@@ -174,12 +187,14 @@ class OwnStores:
         return self._rows is not None and is_key(key) and manifests.is_written(self._rows(), name, key)
 
     def places(self, name: str) -> list[Place]:
-        """Where the packs and manifests of one of the `pack_stores` are."""
+        """Return the backends that hold the packs and manifests of the store `name`: at a single gateway, just the
+        store.
+        """
         return [cast("Place", self._stores[name])]
 
     @asynccontextmanager
     async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[Known | None]:
-        """The chunks in a store on which this image could build; None if there are none."""
+        """Yield an index of the chunks in the store `name` that `image` may reuse, or None if there are none."""
         rows = self._rows if self.may_have_manifests(name) else None
         if rows is None or not (parents := parents_of(rows(), self.zone, name, image)):
             yield None
@@ -193,7 +208,10 @@ class OwnStores:
             yield known
 
     def relatives(self, name: str, owner: str | None, server: str | None) -> Candidates:
-        """The candidates of `Relatives` for an image in a store."""
+        """Return the source of the project's other images in the store `name` that may share chunks with a new image.
+
+        The result is for `Relatives.candidates`.
+        """
         if self._rows is None:
             return ()
         if server:
@@ -203,8 +221,11 @@ class OwnStores:
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
-        """Write one whole object. Parts that it holds count towards the share of `caller`, a
-        project or a zone. A store that is away at the beginning is waited for. Raises what `DataStore.write` does."""
+        """Write `body` to the store as one object, without deduplication. Raises the errors of `DataStore.write`.
+
+        Its buffers count towards the share of `caller`, a project or a zone. If the store is unreachable before the
+        first byte is read, wait for it for up to `upload_wait_max_s`.
+        """
         has_begun = False
 
         async def pieces() -> AsyncIterator[bytes]:
@@ -246,7 +267,7 @@ class OwnStores:
         return []
 
     async def sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
-        """The size of the data under each key; None where there are none. Raises DataUnavailable."""
+        """Return the size of the data under each key in `wanted`, or None for missing data. Raises DataUnavailable."""
         sizes = await self._whole_sizes(store, wanted)
         for place, key in enumerate(wanted):
             if sizes[place] is None and (found := await self._find_chunked(store.name, key, None)) is not None:
@@ -257,12 +278,15 @@ class OwnStores:
         return await store.sizes([keys.name_of(key) for key in wanted])
 
     def url(self, store: str, key: str) -> str | None:
-        """Where other services can read the data without a gateway."""
+        """Return the URL at which other services can read the data without a gateway, or None if there is none."""
         found: object = None if self._is_chunked(store, key) else self._stores.get(store)
         return found.url(keys.name_of(key)) if isinstance(found, Addressed) else None
 
     async def find_in(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """The data in this store; None only if no gateway has them. Raises DataUnavailable."""
+        """Return the key's data in the store `name`, whole or deduplicated. Raises DataUnavailable.
+
+        Returns None only if no gateway of the zone has them, with the expected `size` if that is given.
+        """
         problem: DataUnavailable | None = None
         forms = [self._find_whole, self._find_chunked]
         for find in reversed(forms) if self._is_chunked(name, key) else forms:
@@ -295,8 +319,11 @@ class OwnStores:
         return here or await self.find_elsewhere(name, key, size)
 
     async def find_here(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """Whole data at this gateway. Data of another `size` than expected are damaged and treated as missing,
-        because a client could take them for complete."""
+        """Return the key's data if this gateway can read them as a whole object in the store `name`; otherwise None.
+
+        An object with another `size` than expected is corrupt and treated as missing, because a client could mistake it
+        for the complete image.
+        """
         store = self.get(name)
         named = keys.name_of(key)
         there = await store.size(named)
@@ -309,12 +336,14 @@ class OwnStores:
         return Data.in_store(store, named, there)
 
     async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """A copy at another gateway of the group."""
+        """Return a copy of the data at another gateway of the group. A single gateway always returns None."""
         return None
 
     async def set_aside(self, name: str, key: str) -> bool:
-        """Take a damaged file out of its store. False for other objects: they stay where they are. Raises
-        DataUnavailable."""
+        """Try to move a corrupt file to its store's quarantine directory. Raises DataUnavailable.
+
+        Return False for remote objects and for files adopted from another service, which stay where they are.
+        """
         store = self.get(name)
         if not isinstance(store, FilesystemStore) or keys.is_adopted(key):
             return False

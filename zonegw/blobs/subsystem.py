@@ -1,4 +1,6 @@
-"""Image data: the parts that last as long as the process, and those that work on the zone's database."""
+"""Wires up the components for image data: those that last as long as the process, and those that use the zone's
+database.
+"""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -40,11 +42,14 @@ from zonegw.subsystem import Problems, Subsystem, Tasks
 
 
 class Registry(last_copies.Registry, other_users.Registry, places.Registry, unseen.Registry, Protocol):
-    """What the parts need of the registry link."""
+    """All methods of the registry link that the image data subsystem uses."""
 
 
 class MachineBlobs:
-    """Stores, link and cache of one process. `store` is the machine's own database, `rows()` that of the zone."""
+    """The image data components that last as long as the process, such as stores, data cache and inter-zone link.
+
+    `store` is the machine's own database; `rows()` reads the zone's database.
+    """
 
     def __init__(
         self,
@@ -84,7 +89,11 @@ class MachineBlobs:
 
 
 class Blobs(Subsystem):
-    """Later subsystems add the steps that they take to `steps`. Without another way to `ask`, this gateway leads."""
+    """The gateway's subsystem for image data: ledger, ingest, reads, scrub, trash and garbage collection.
+
+    `ask` sends steps to the leader; if it is None, this gateway executes them itself. Later subsystems add their step
+    handlers to `steps`.
+    """
 
     OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused", "unregistered_images")
 
@@ -211,7 +220,10 @@ class Blobs(Subsystem):
         )
 
     def room_left(self) -> dict[str, int]:
-        """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""
+        """Return, for each disk and size limit, the bytes that remain until writes are refused.
+
+        Cached data that can be evicted count as free space.
+        """
         store = self._db.store
         limits = self._db.config.limits
         device = store.directory.stat().st_dev

@@ -1,8 +1,8 @@
-"""Held data: those of deleted images, which a cut-off zone keeps because the registry can't confirm the delete.
+"""Frees the data of deleted images that a partitioned zone still holds because the registry can't confirm the delete.
 
-The registry may refuse a delete, if another zone has protected the image meanwhile; or it may come back from a backup
-that has the image. When a data store runs short of room, data are released if neither can cost an image its last copy.
-The others are released by command, or with `[deletion] release_unconfirmed`.
+The registry may refuse a delete, if another zone has protected the image meanwhile; or it may be restored from a backup
+that has the image. When a data store runs low on space, data are released if neither case can cost an image its only
+copy. Other data are released by command, or with `[deletion] release_unconfirmed`.
 """
 
 import asyncio
@@ -28,19 +28,22 @@ from zonegw.records import Image, Location, OverlayRow
 logger = logging.getLogger(__name__)
 
 LOOK_S = 1.0
-# The search takes at most this part of the time.
+# The search takes at most this fraction of the time.
 _SEARCH_SHARE = 0.05
 _GROUND = "the image was deleted, and its space was released during a partition"
 
 
 class MakeRoom(Step[None]):
-    """A data store of some gateway is short of room."""
+    """A step that reports to the leader that a gateway's data store is low on space."""
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A deleted image with its data in this zone. It `is_safe` to release if the registry has never heard of them, or
-    another zone has a copy."""
+    """A deleted image whose data this zone holds until the registry confirms the delete.
+
+    `is_safe` means that the data can be released without risk: the registry has never known them, or another zone has a
+    copy.
+    """
 
     image: Image
     locations: list[Location]
@@ -55,7 +58,10 @@ class Held:
 
 
 class UnconfirmedDeletes:
-    """`size` is the bytes that the last search has found."""
+    """Finds the data of deleted images that wait for the registry during a partition, and frees them if space is low.
+
+    `size` is the bytes that were still held after the last search.
+    """
 
     def __init__(
         self, db: Database, ledger: Ledger, deletions: Deletions, own: OwnStores, link: Registry, ask: Ask
@@ -94,7 +100,7 @@ class UnconfirmedDeletes:
         self._lacks_room.set()
 
     async def watch(self) -> None:
-        """At every gateway: tell the leader while room is short; never returns."""
+        """Notify the leader while one of this gateway's file stores is low on space. Runs until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
             if self._own.lacks_room():
@@ -102,7 +108,10 @@ class UnconfirmedDeletes:
                     await self._ask(MakeRoom())
 
     async def run(self) -> None:
-        """At the leader; never returns."""
+        """Periodically total the data of unconfirmed deletes, and release what is allowed when space is low.
+
+        Runs at the leader, until cancelled.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             with suppress(TimeoutError):
@@ -116,8 +125,10 @@ class UnconfirmedDeletes:
             await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
 
     async def release(self, waived: Collection[Reason] | None) -> tuple[list[Held], list[Held]]:
-        """Have data removed without the registry, if only the `waived` reasons retain them; with None, nothing is
-        removed. Returns them, and those that are still held."""
+        """List held data as garbage without the registry's confirmation, if only the `waived` reasons retain them.
+
+        With None, release nothing. Return the released images, and the images that are still held.
+        """
         released: list[Held] = []
         kept: list[Held] = []
         for table, examine in (("overlay", self._pending), ("graves", self._overdue)):
@@ -144,7 +155,9 @@ class UnconfirmedDeletes:
             yield [key for key, _ in rows]
 
     def _pending(self, txn: Txn, key: bytes) -> Held | None:
-        """An image whose delete waits in the queue."""
+        """Return the data held for the image with this row key, if its delete waits in the write queue; otherwise
+        None.
+        """
         row: OverlayRow = txn.row("overlay", key)
         patches = row["patches"]
         uuid = uuid_text(key)
@@ -160,7 +173,7 @@ class UnconfirmedDeletes:
         return self._held(txn, image, image["locations"], patches[-1]["time"], is_unsent=is_unsent, is_in_trash=False)
 
     def _overdue(self, txn: Txn, key: bytes) -> Held | None:
-        """An image whose time in the trash is over."""
+        """Return the data held for the image with this row key, if its time in the trash is over; otherwise None."""
         trashed = self._trash.get(txn, uuid_text(key))
         if trashed is None or retention.reasons(self._trash.evidence(txn, trashed)):
             return None
@@ -185,7 +198,10 @@ class UnconfirmedDeletes:
         return Held(image, own, is_safe, is_in_trash, deleted_us, evidence) if own else None
 
     def _is_kept_for(self, txn: Txn, image: Image, key: str) -> bool:
-        """Released data are held again if the process has ended before their removal."""
+        """Return whether the key's data are held for `image`, and could be released.
+
+        Released data count as held again if the process restarted before their removal.
+        """
         is_left = txn.get("garbage", key.encode()) is not None and not self._garbage.is_unsent(key)
         return not keys.is_borrowed(key) and (is_left or owners.owner(txn, key) == image["uuid"])
 

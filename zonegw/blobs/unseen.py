@@ -1,7 +1,7 @@
-"""Unseen images: those with data here that have left the catalogue without a tombstone, or that the registry has lost.
+"""Resolves *unseen* images: they have data here, but left the catalogue without a tombstone, or the registry lost them.
 
-The registry is asked about each. Only its answer that the image was deleted moves the data to the trash. A copy that it
-lacks stays usable (`zonegw.blobs.ledger.unregistered`), and is offered as soon as the registry may take it.
+The registry is asked about each. Only its response that the image was deleted moves the data to the trash. A copy that
+the registry lacks stays usable (`zonegw.blobs.ledger.unregistered`), and is registered again as soon as possible.
 """
 
 import asyncio
@@ -34,7 +34,10 @@ class Registry(evidence.Registry, Protocol):
 
 
 class Unseen:
-    """One background task, `run`. `homes` counts the images with an unregistered copy by their home zone."""
+    """Asks the registry about images that have data here but vanished without a tombstone, and acts on the response.
+
+    `homes` counts the images whose copy the registry has lost, by home zone.
+    """
 
     def __init__(
         self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: Registry
@@ -48,25 +51,27 @@ class Unseen:
         self._own = own
         self._registry = registry
         self._wake = asyncio.Event()
-        # The images whose data were looked for since the stores were last searched for lost data.
+        # The images whose data were probed since the stores were last searched for lost data.
         self._looked_for: set[str] = set()
         self._rechecks = own.rechecks
         self.homes: Counter[str | None] = Counter()
         evidence.on_news(db, own, registry, self.ask)
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
-        """The image has left the catalogue: keep its data until the registry reports its deletion status."""
+        """Record that the image has left the catalogue, and keep its data until the registry reports its deletion
+        status.
+        """
         if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.missing(txn, image):
             return
         if any(location["zone"] == self._own.zone for location in image["locations"]):
             fates.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
 
     def ask(self) -> None:
-        """Ask the registry now."""
+        """Wake the background task, so that it asks the registry about the vanished images now."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Ask the registry about the vanished images, periodically and when woken. Runs until cancelled."""
         while True:
             self._wake.clear()
             try:
@@ -92,7 +97,10 @@ class Unseen:
         self.homes = homes
 
     def _guard(self, key: bytes) -> AbstractContextManager[None]:
-        """The row of an unregistered copy is its only record, so a failure doesn't move it to the quarantine."""
+        """Return a context manager that quarantines the row `key` if it can't be processed.
+
+        The row of an unregistered copy is only skipped, because it is the copy's sole record.
+        """
         is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
         return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.row("unseen", key)
 
@@ -117,7 +125,11 @@ class Unseen:
     async def _examine(
         self, inquiry: Inquiry, image: Image, answer: CopyStanding
     ) -> tuple[DeletionStatus, Image, bool]:
-        """Returns the image's status, what was found of its data, and whether it belongs to other tenants by now."""
+        """Evaluate the registry's response about one image, and register a lost copy again if that is possible.
+
+        Return the deletion status, the image with updated location statuses, and whether it now belongs to tenants that
+        this zone doesn't serve.
+        """
         status: DeletionStatus = (
             "live" if answer["standing"] == "live" else "deleted" if answer["number"] else "unknown"
         )

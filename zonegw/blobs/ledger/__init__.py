@@ -29,7 +29,10 @@ TABLES = (
 
 
 class Ledger:
-    """The parts that keep something in memory. `owners`, `deposits` and `fates` are functions on a transaction."""
+    """The zone's record of the state of each data key: arriving, staged, unregistered, in the trash, or garbage.
+
+    This class bundles the parts that are objects. The other modules, such as `owners`, are functions on a transaction.
+    """
 
     def __init__(self, db: Database) -> None:
         self.garbage = Garbage(db.config.zone, db.now_us, lambda: db.feed_state.has_caught_up)

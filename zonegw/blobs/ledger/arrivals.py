@@ -1,8 +1,8 @@
-"""Arrivals: data that a gateway is writing. The key is durable before the first byte, so no data are ever unknown.
+"""Records *arrivals*: transfers that are writing image data. The key is durable before the first byte is written.
 
-The row names the process that writes, its *holder*. It is deleted in the transaction that gives the data an owner, or
-that lists them as garbage. In a group that first transaction leaves a receipt, because the holder asks again if the
-leader changes before it has answered.
+The row names the writing process, its *holder*. It is deleted in the transaction that gives the data an owner, or that
+lists them as garbage. In a group, a finished arrival leaves a *receipt*, because the holder retries its request if the
+leader changes before it has responded.
 """
 
 from collections.abc import Iterator
@@ -28,30 +28,30 @@ _RECEIPTS_END = b"receipt/"
 
 
 class Ticket(msgspec.Struct, frozen=True):
-    """Names one arrival."""
+    """The identity of a running transfer: its data key, and the gateway process that writes it."""
 
     key: str
     holder: str
 
 
 def gateway_of(holder: str) -> str:
-    """A holder is GATEWAY/PROCESS. A single gateway has no name in it."""
+    """Return the gateway's name from a process name of the form GATEWAY/PROCESS; "" for a single gateway."""
     return holder.rpartition("/")[0]
 
 
 def of_object(txn: Txn, name: str) -> UploadRow | None:
-    """The arrival that writes the object with this name, which may be one of its packs."""
+    """Return the row of the running transfer that writes the object `name`, which may be a pack; None if none does."""
     row: UploadRow | None = txn.row(TABLE, name[:32].encode())
     return row
 
 
 class Arrivals:
-    """`uploads` by key."""
+    """The ledger's record of the transfers in progress: the table `uploads`, by data key, with an index by image."""
 
     def __init__(self, zone: str, garbage: Garbage, quarantine: Quarantine) -> None:
         self._zone = zone
         self._garbage = garbage
-        # By image, the keys that have a row in the committed or the pending view. Every read of an image looks here.
+        # By image, the keys that have a row in the committed or the pending view. Every read of an image checks this.
         self._keys: dict[str, set[bytes]] = {}
         self._images: dict[bytes, str] = {}
         for key, row in quarantine.readable(TABLE, UploadRow):
@@ -60,29 +60,31 @@ class Arrivals:
     # Reads.
 
     def images(self) -> list[str]:
-        """The images for which `of_image` may find something."""
+        """Return the UUIDs of the images that may have a transfer in progress."""
         return list(self._keys)
 
     def may_have(self, uuid: str) -> bool:
         return uuid in self._keys
 
     def of_image(self, txn: Txn, uuid: str) -> dict[str, UploadRow]:
-        """The image's arrivals that this zone's uploads and imports have begun, by key."""
+        """Return the image's running uploads and imports by key, without copies and uploads from other zones."""
         rows = ((key, txn.row(TABLE, key)) for key in sorted(self._keys.get(uuid, ())))
         return {
             key.decode(): row for key, row in rows if row is not None and "from" not in row and "is_copy" not in row
         }
 
     def is_writing(self, txn: Txn, uuid: str, store: str) -> bool:
-        """Whether this zone has begun to write data of the image into this store of its own."""
+        """Return whether a transfer that this zone started is writing the image's data to this zone's `store`."""
         rows = (txn.row(TABLE, key) for key in self._keys.get(uuid, ()))
         return any(row is not None and "from" not in row and row.get("store") == store for row in rows)
 
     @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:
-        """All arrivals. Those of releases without leases have the holder ""."""
+        """Yield the key and the writing process of each running transfer. Releases without leases record "" as
+        process.
+        """
         for key, packed in list(txn.scan(TABLE)):
-            with suppress(ValueError, TypeError, AttributeError):  # the next start sets the row aside
+            with suppress(ValueError, TypeError, AttributeError):  # the next start quarantines the row
                 yield Ticket(key.decode(), unpack(packed).get("holder", ""))
 
     # Changes.
@@ -100,12 +102,18 @@ class Arrivals:
             self._garbage.note_new(ticket.key)
 
     def take_back(self, txn: Txn, ticket: Ticket) -> bool:
-        """Before the checks for a `begin` in the same transaction: a repeated one must not meet its own row. Returns
-        whether there was one."""
+        """Delete the row that an earlier `begin` with this ticket has left, and return whether there was one.
+
+        Call this before the checks for a `begin`, in the same transaction, so that a retry doesn't conflict with
+        itself.
+        """
         return self._held(txn, ticket) is not None and txn.delete(TABLE, ticket.key.encode())
 
     def finish(self, txn: Txn, ticket: Ticket) -> UploadRow:
-        """Call this in the transaction that gives the data an owner. Raises LeaseLost."""
+        """End a successful transfer, and return its row. Raises LeaseLost if the ticket no longer holds it.
+
+        Call this in the transaction that gives the data an owner.
+        """
         row = self._held(txn, ticket)
         if row is None:
             raise LeaseLost
@@ -114,8 +122,11 @@ class Arrivals:
         return row
 
     def abandon(self, txn: Txn, ticket: Ticket, written_to: Target | None = None) -> None:
-        """The holder gives the data up. With `written_to` it is sure that they never got an owner, so they are garbage
-        even if the lease has ended: the holder may have written on after the collector's visit."""
+        """End a transfer that its process has given up, and list its data as garbage.
+
+        The process passes `written_to` if it is sure that the data never got an owner. They are then listed even if the
+        lease has already ended, because the process may have kept writing after garbage collection.
+        """
         if (row := self._held(txn, ticket)) is not None:
             self._remove(txn, ticket.key)
             self._list(txn, ticket.key, self._target(row))
@@ -126,8 +137,11 @@ class Arrivals:
             self._garbage.note_new(ticket.key)
 
     def expire(self, txn: Txn, key: str) -> None:
-        """The holder is dead, so its data are garbage. Those from another zone stay until that zone withdraws them: if
-        this database is an older copy, an image may have them."""
+        """End the transfer of a dead process, and list its data as garbage unless an image owns them.
+
+        An upload from another zone stays until that zone withdraws it: if this database was rolled back, an image may
+        own the data.
+        """
         row: UploadRow = txn.row(TABLE, key.encode())
         self._remove(txn, key)
         if "from" in row:
@@ -139,7 +153,7 @@ class Arrivals:
                 self._garbage.explain(txn, key, ground, row["uuid"], row.get("epoch"))
 
     def follow(self, txn: Txn, key: bytes) -> None:
-        """The leader of the group has changed this row."""
+        """Update the in-memory index after the group's leader has changed the row `key`."""
         row = txn.row(TABLE, key)
         return self._unindex(key) if row is None else self._index(key, row["uuid"])
 
@@ -147,12 +161,18 @@ class Arrivals:
 
     @staticmethod
     def note_position(txn: Txn, ticket: Ticket, position: int) -> None:
-        """After `finish`: the write at this position of the queue names the data."""
+        """Record a finished transfer's receipt: the queue `position` of the pending write that registers its data.
+
+        Only groups need receipts, for retries after a change of leader.
+        """
         if gateway_of(ticket.holder):
             txn.put_row("meta", _RECEIPTS + ticket.key.encode(), position)
 
     def receipt(self, txn: Txn, key: str) -> int | None:
-        """That position, or 0, if the arrival was finished lately."""
+        """Return the write queue position that was recorded for a recently finished transfer.
+
+        The result is 0 if the transfer finished without a position, and None if it has no receipt.
+        """
         position: int | None = txn.row("meta", _RECEIPTS + key.encode())
         return position
 
@@ -181,7 +201,7 @@ class Arrivals:
 
     def _list(self, txn: Txn, key: str, target: Target) -> None:
         zone, store = target
-        if keys.is_adopted(key):  # they never became this zone's
+        if keys.is_adopted(key):  # an object whose adoption failed never became this zone's
             return
         if zone == self._zone:
             self._garbage.add(txn, key, store or DEFAULT_STORE)

@@ -1,7 +1,7 @@
-"""Attempts: what is known of the uploads to an image whose clients gave no size or checksum of their whole file.
+"""Records uploads whose clients announced no size or checksum, so that a truncated retry can be detected.
 
-The row outlives the failure of such an upload, because its client may come again with only the rest of the file
-(`zonegw.data.completeness`). It goes when the image gets data from an upload, or is deleted.
+The row outlives the failure of such an upload, because its client may retry with only the rest of the file
+(`zonegw.data.completeness`). The row is deleted when the image gets data from an upload, or is deleted.
 """
 
 import msgspec
@@ -12,8 +12,11 @@ _PREFIX = b"attempt."
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A later upload must have at least `size` bytes, or else first `head_bytes` with the digest `head`. With neither,
-    none passes. `key` is that of the arrival which has noted this."""
+    """The facts about an upload that are needed to recognize a truncated retry of it.
+
+    A later upload must have at least `size` bytes, or else its first `head_bytes` must have the digest `head`. If
+    neither is recorded, no retry passes. `key` is the data key of the recorded upload.
+    """
 
     key: str
     size: int | None = None

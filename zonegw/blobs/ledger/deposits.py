@@ -1,4 +1,4 @@
-"""Deposits: complete data that another zone has put here, until the catalogue has an image with them."""
+"""Records remote uploads: data that another zone has stored here, until an image in the catalogue refers to them."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -9,18 +9,23 @@ TABLE = "deposits"
 
 
 def hold(txn: Txn, key: str, arrival: Mapping[str, Any], size: int) -> None:
-    """Keep data for their sender. The size of an interrupted upload is 0."""
+    """Record an upload from another zone, so that its data are kept for the sender. `size` is 0 if it was
+    interrupted.
+    """
     row = {name: arrival[name] for name in ("uuid", "from", "store", "since_us") if name in arrival}
     txn.put_row(TABLE, key.encode(), row | {"size": size})
 
 
 def note_image(txn: Txn, key: str, number: int, gone_us: int | None, epoch: int | None) -> None:
-    """An image that this zone doesn't see had the data in `epoch`. `gone_us`: when it was reported as deleted."""
+    """Record that a remote upload belonged, in `epoch`, to the image `number`, which is not in this zone's catalogue.
+
+    `gone_us` is the time at which that image was reported as deleted, if it was.
+    """
     row = txn.row(TABLE, key.encode())
     if (changed := row | {"number": number, "gone_us": gone_us, "epoch": epoch}) != row:
         txn.put_row(TABLE, key.encode(), changed)
 
 
 def settle(txn: Txn, key: str) -> None:
-    """An image in the catalogue has the data."""
+    """Delete the record of a remote upload, because an image in the catalogue now refers to its data."""
     txn.delete(TABLE, key.encode())

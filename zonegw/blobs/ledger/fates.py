@@ -1,4 +1,6 @@
-"""What this zone and the registry have yet to tell each other about images that had data here."""
+"""Records the open deletion status of images with data here: images to ask the registry about (table `unseen`), and
+removals to confirm to it (table `confirmations`).
+"""
 
 from uuid import UUID
 
@@ -9,7 +11,7 @@ _UNDELETED = b"undeleted_as."
 
 
 def note_unseen(txn: Txn, row: UnseenRow) -> None:
-    """A resync did not find the image. Its data stay until the registry reports it as deleted."""
+    """Record an image that a resync did not find. Its data stay until the registry reports it as deleted."""
     txn.put_row("unseen", UUID(row["image"]["uuid"]).bytes, row)
 
 
@@ -18,13 +20,17 @@ def forget_unseen(txn: Txn, uuid: str) -> None:
 
 
 def owe_confirmation(txn: Txn, number: int, revocable: str | None = None) -> None:
-    """The data of the deleted image with this number are gone, which the registry has yet to learn. `revocable` is the
-    image's UUID if they were removed only because they were no last copy."""
+    """Queue the confirmation to the registry that the data of the deleted image `number` are gone.
+
+    `revocable` is the image's UUID if the data were removed only because they were not a last copy.
+    """
     txn.put("confirmations", u64(number), UUID(revocable).bytes if revocable else b"")
 
 
 def note_undeleted(txn: Txn, number: int, uuid: str) -> None:
-    """Hold back the confirmation for a deleted image until the registry has the image `uuid` that was made of it."""
+    """Delay the removal confirmation for the deleted image `number` until the registry has the new image `uuid`, which
+    an undelete has created from it.
+    """
     txn.put_row("meta", _UNDELETED + u64(number), uuid)
 
 

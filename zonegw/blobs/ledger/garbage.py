@@ -2,7 +2,7 @@
 
 A crash after that transaction leaks nothing: the list is durable, and `zonegw.blobs.collector` works through it.
 The registry is asked first whether an image has the data, since this database may be an older copy, and the registry
-may have been restored. Without the link, only data are removed of which the registry can't know.
+may have been restored. During a partition, only data that the registry can't know of are removed.
 """
 
 import asyncio
@@ -12,22 +12,29 @@ from zonegw.blobs.ledger import owners
 from zonegw.database.store import Txn, pack
 from zonegw.records import KEY_MAX_BYTES, GarbageRow, Location
 
-# Copies at gateways of a group that were away when the data were deleted. The key of a row says all (`copy_of`).
+# Copies at gateways of a group that were unreachable when the data were deleted. Rows have only a key (`copy_of`).
 COPIES_TABLE = "garbage_copies"
 
 
 def copy_of(row_key: bytes) -> tuple[str, str, str]:
-    """Gateway, store and data key of a row in COPIES_TABLE."""
+    """Split the key of a row in the table `garbage_copies` into gateway, store and data key."""
     gateway, store, key = row_key.decode().split("\x00")
     return gateway, store, key
 
 
 class Garbage:
-    """`garbage` by key: {"since_us", "store"}, and "number" and "keys" of a deleted image. `far_garbage` by key:
-    {"zone"}, data that this zone put into another one. The events are set after each commit that lists something."""
+    """The ledger's lists of the data that garbage collection must delete.
+
+    The table `garbage` has a `GarbageRow` for each key in this zone. `far_garbage` has {"zone"} for each key that this
+    zone uploaded to another. The events `listed` and `far_listed` are set after a commit that adds to them.
+    """
 
     def __init__(self, zone: str, now_us: Callable[[], int], has_caught_up: Callable[[], bool]) -> None:
-        """`has_caught_up`: whether the catalogue has had everything that the registry had when this process began."""
+        """Set up the garbage lists of `zone`.
+
+        `has_caught_up()` returns whether the catalogue has received all that the registry had when this process
+        started.
+        """
         self._zone = zone
         self._now_us = now_us
         self.has_caught_up = has_caught_up
@@ -36,24 +43,32 @@ class Garbage:
         self.far_listed = asyncio.Event()
 
     def note_new(self, key: str) -> None:
-        """Data are about to be written under this new key."""
+        """Remember that the registry doesn't know this new key, so that its data can be deleted without asking."""
         self._unsent.add(key)
 
     def note_named(self, keys: Iterable[str]) -> None:
-        """Writes to the registry name these data from now on."""
+        """Remember that writes to the registry now refer to these keys, so that it must be asked before their
+        deletion.
+        """
         self._unsent.difference_update(keys)
 
     def note_withdrawn(self, keys: Iterable[str]) -> None:
-        """The writes that name these data are withdrawn, and were never sent."""
+        """Allow the deletion of these keys without asking the registry, as when their writes were withdrawn unsent."""
         self._unsent.update(keys)
 
     def is_unsent(self, key: str) -> bool:
-        """Whether the registry can't know of the data. That is certain only for what this process has written."""
+        """Return whether the key's data may be deleted without asking the registry, normally because it never got the
+        key.
+
+        This is tracked only in the memory of this process.
+        """
         return key in self._unsent
 
     def discard(self, txn: Txn, locations: Iterable[Location], ground: str | None = None) -> None:
-        """List the data of these locations. The registry's own locations, whose zone is None, hold no data, nor do
-        those with other keys than gateways create. `ground`: see `explain`."""
+        """List the data of these locations as garbage. `ground` is the reason to log when local data are removed.
+
+        Locations without a zone, or with an empty or overlong key, hold no data and are skipped.
+        """
         for location in locations:
             if not 0 < len(location["key"].encode()) <= KEY_MAX_BYTES:
                 continue
@@ -72,8 +87,11 @@ class Garbage:
         keys: list[str] | None = None,
         placed_by: str | None = None,
     ) -> None:
-        """List data of this zone, which the zone `placed_by` had put here. `number` and all `keys` are those of the
-        deleted image that they belonged to."""
+        """List data in this zone as garbage, and drop the record of their owner.
+
+        `placed_by` is the other zone that uploaded them, if any. `number` and `keys` are the number and all local data
+        keys of the deleted image that they belonged to.
+        """
         listed: GarbageRow | None = txn.row("garbage", key.encode())
         row: GarbageRow = listed or {"since_us": self._now_us(), "store": store}
         if placed_by is not None:
@@ -91,40 +109,45 @@ class Garbage:
 
     @staticmethod
     def explain(txn: Txn, key: str, ground: str | None, image: str | None = None, epoch: int | None = None) -> None:
-        """Add what is given to the `GarbageRow` of listed data. With a `ground`, their removal is logged."""
+        """Add the given fields to the key's existing garbage row. `ground` is the reason to log when the data are
+        removed.
+        """
         if more := {name: value for name, value in (("ground", ground), ("image", image), ("epoch", epoch)) if value}:
             txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | more)
 
     @staticmethod
     def note_spare(txn: Txn, key: str) -> None:
-        """The listed data were a prefetched copy. The registry isn't asked: it only repeats what this zone has said."""
+        """Mark listed garbage as a prefetched copy, which is deleted without asking the registry.
+
+        The registry would only repeat what this zone has reported.
+        """
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_spare": True})
 
     @staticmethod
     def is_spare(txn: Txn, key: bytes) -> bool:
-        return pack("is_spare") + pack(True) in (txn.get("garbage", key) or b"")  # a damaged row fails later
+        return pack("is_spare") + pack(True) in (txn.get("garbage", key) or b"")  # a corrupt row fails later
 
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
-        """List data of this zone of which nothing is known."""
+        """List an orphan, which is an object without any record, as garbage at an operator's request."""
         self.add(txn, key, store)
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
         self.explain(txn, key, "an operator has deleted the orphan")
 
     @staticmethod
     def keep(txn: Txn, table: str, key: str, uuid: str) -> None:
-        """The registry says that this image has the data, so they are no garbage."""
+        """Remove the key from the garbage `table`, because the registry reports that the image `uuid` owns the data."""
         if table == "garbage":
             owners.restore(txn, uuid, key)
         txn.delete(table, key.encode())
 
     def removed(self, txn: Txn, table: str, key: str) -> None:
-        """The data are deleted from their store."""
+        """Delete the key's row from the garbage `table`, once garbage collection is done with it."""
         txn.delete(table, key.encode())
         self._unsent.discard(key)
 
     @staticmethod
     def add_copies(txn: Txn, key: str, store: str, gateways: Iterable[str]) -> None:
-        """List the copies of deleted data that these gateways may have."""
+        """Record that these gateways of the group may still have a copy of deleted data, to be removed later."""
         for gateway in gateways:
             txn.put(COPIES_TABLE, f"{gateway}\x00{store}\x00{key}".encode(), b"")
 
@@ -133,6 +156,6 @@ class Garbage:
         txn.delete(COPIES_TABLE, row_key)
 
     def add_far(self, txn: Txn, key: str, zone: str) -> None:
-        """List data of another zone, which will be asked to remove them unless one of its images owns them."""
+        """List data in another zone as garbage. That zone will be asked to delete them, unless an image owns them."""
         txn.put_row("far_garbage", key.encode(), {"zone": zone})
         txn.after_commit(self.far_listed.set)

@@ -1,10 +1,10 @@
-"""Manifests: a row for each piece of data that is deduplicated, and the totals of each store, in the table `meta`.
+"""Records each deduplicated image's manifest, and the totals of each store, in the table `meta`.
 
     writing ─► written ─► deleted ─► no row
 
-While data are being written, their parents' manifests stay. Nothing builds on a `deleted` manifest, and the next
-sweep removes it, unless a rollback has made it a last copy again.
-Full passes restore the rows that a lost or older database lacks.
+An upload reuses the chunks of earlier manifests, its *parents*, which are kept while it runs. No upload reuses a
+`deleted` manifest, and the next garbage collection removes it, unless a rollback has made it a last copy again.
+A full scan of the store (`dedup.full_pass`) restores the rows that a lost or older database lacks.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,12 +23,18 @@ _CHECKPOINTS = b"dedup.checkpoint."
 
 
 class Row(msgspec.Struct):
-    """`size` is None until the manifest is durable. `serial` orders the writes of a store. `entries`: see `series`.
+    """The ledger's record of one manifest.
 
-    `added_bytes` is what the write has added to the store, if that is known. All its packs were verified at
-    `verified_us` or later. With `is_indexed`, `users` has it in its `family`. `is_listed`: it was copied by its lists
-    of chunks, and this zone has not computed its sha512. A leader of release 0.2.0 drops these four from a row that it
-    changes. `revocable` is the UUID of an image whose copy was deleted only because it was no last copy.
+    - `size`: the image's size; None until the manifest is durable.
+    - `serial`: orders the writes to a store.
+    - `entries`: its keys in the index `series`.
+    - `added_bytes`: the bytes that its write added to the store, if known.
+    - `verified_us`: all its packs were verified at this time or later.
+    - `is_indexed`: the index `users` lists it under its `family`.
+    - `is_listed`: it was copied from another zone's chunk lists, and this zone has not computed its sha512.
+    - `revocable`: the image's UUID, if the copy was deleted only because it was not a last copy.
+
+    A leader of release 0.2.0 drops `verified_us`, `family`, `is_indexed` and `is_listed` from a row that it changes.
     """
 
     store: str
@@ -46,7 +52,10 @@ class Row(msgspec.Struct):
 
 
 class Usage(msgspec.Struct):
-    """`stored_bytes` counts one copy. `serial` grows with each write, `chores` with each reason for a sweep."""
+    """The totals of one deduplicating store. `stored_bytes` counts one copy of each object.
+
+    `serial` grows with each write. `chores` grows with each event that calls for garbage collection.
+    """
 
     images: int = 0
     uploaded_bytes: int = 0
@@ -57,7 +66,7 @@ class Usage(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """A set of packs and manifests for each store, by their IDs."""
+    """A persistent set of pack and manifest IDs for each store, such as the corrupt ones. Its rows share `prefix`."""
 
     prefix: bytes
 
@@ -71,7 +80,7 @@ class Marks:
         return txn.get("meta", self._key(store, container)) is not None
 
     def add(self, txn: Txn, store: str, container: bytes) -> bool:
-        """Returns whether it is new."""
+        """Add a pack or manifest ID to the store's set, and return whether it was not yet in it."""
         if is_new := not self.has(txn, store, container):
             txn.put_row("meta", self._key(store, container), True)
         return is_new
@@ -81,12 +90,12 @@ class Marks:
             txn.delete("meta", self._key(store, container))
 
 
-# Packs and manifests that a gateway has found damaged or missing.
+# Packs and manifests that a gateway has found corrupt or missing.
 DAMAGED = Marks(b"dedup.damaged.")
-# Manifests that a sweep must remove; and those that it must read, since `users` lacks them.
+# Manifests that garbage collection must remove; and manifests that it must read, since `users` lacks them.
 DELETED = Marks(b"dedup.deleted.")
 UNINDEXED = Marks(b"dedup.unindexed.")
-# Packs in which chunks may have died: those for the next sweep, and those for the next full pass.
+# Packs that may have unused chunks: for the next garbage collection, and for the next full pass.
 DUE = Marks(b"dedup.due.")
 DEFERRED = Marks(b"dedup.deferred.")
 
@@ -115,18 +124,21 @@ def is_written(txn: Txn, store: str, key: str) -> bool:
 
 
 def is_writing(txn: Txn, key: str, row: Row) -> bool:
-    """Whether the upload can still finish."""
+    """Return whether the manifest's upload is still in progress and can finish."""
     return row.size is None and not row.is_deleted and txn.get("uploads", key.encode()) is not None
 
 
 def pinned(txn: Txn) -> set[str]:
-    """The keys on which running uploads build."""
+    """Return the keys of the manifests that must be kept, because running uploads may reuse their chunks."""
     rows = (get(txn, key.decode(errors="replace")) for key, _ in txn.scan("uploads"))
     return {parent for row in rows if row is not None for parent in row.parents}
 
 
 def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = (), family: str = "") -> Row:
-    """Before the first pack of an arrival. It may build on the parents in the result."""
+    """Create the manifest row of an upload, before it writes its first pack, and return the row.
+
+    The row keeps only the `parents` that are still written; the upload may reuse their chunks.
+    """
     row = Row(
         store, [parent for parent in parents if is_written(txn, store, parent)], entries=list(entries), family=family
     )
@@ -136,7 +148,7 @@ def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[
 
 
 def add_parent(txn: Txn, key: str, parent: str) -> bool:
-    """Returns whether the running arrival may build on it from now on."""
+    """Let the running upload `key` reuse the chunks of the manifest `parent`. Return False if either is gone."""
     row = get(txn, key)
     if row is None or not is_writing(txn, key, row) or not is_written(txn, row.store, parent):
         return False
@@ -146,7 +158,11 @@ def add_parent(txn: Txn, key: str, parent: str) -> bool:
 
 
 def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None, entries: Sequence[str] = ()) -> None:
-    """The manifest is durable. Without `stored_bytes` a sweep has found it, counts them, and gives its `entries`."""
+    """Record that the manifest is durable, and add it to the store's totals.
+
+    Garbage collection passes `stored_bytes=None` for a manifest that it has discovered in the store. It then counts the
+    bytes itself, and supplies the index `entries`.
+    """
     row = get(txn, key) or Row(store, entries=list(entries))
     if row.size is None and not row.is_deleted:
         totals = count(txn, store, images=1, uploaded_bytes=size, stored_bytes=stored_bytes or 0, serial=1)
@@ -157,7 +173,7 @@ def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None,
 
 
 def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
-    """The manifest refers to packs of these uploads, and of no other."""
+    """Record in the reference index (`users`) that the manifest uses the packs of these `uploads` and of no others."""
     if (row := get(txn, key)) is not None:
         users.add(txn, family, key, uploads)
         _put(txn, key, msgspec.structs.replace(row, family=family, is_indexed=True))
@@ -165,12 +181,15 @@ def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
 
 
 def members(txn: Txn, family: str) -> dict[str, Row]:
-    """The manifests of a family that are not removed yet."""
+    """Return, by key, the manifest rows of a family: one server's backups, or one image's copies.
+
+    Deleted manifests are included until garbage collection has removed them.
+    """
     return {key: row for key in users.members(txn, family) if (row := get(txn, key)) is not None}
 
 
 def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
-    """The data are garbage, or are stored whole now."""
+    """Mark the manifest as deleted, for garbage collection. Its data are garbage, or are now stored as one object."""
     row = get(txn, key) or Row(store)
     if not row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=True, revocable=revocable))
@@ -180,7 +199,7 @@ def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
 
 
 def undelete(txn: Txn, key: str) -> None:
-    """Only for a manifest that is still in the store: its chunks have stayed with it."""
+    """Undo `delete`. The manifest must still be in the store, which guarantees that its chunks were kept too."""
     if (row := get(txn, key)) is not None and row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=False, revocable="", verified_us=0))
         series.add(txn, row.entries)
@@ -210,12 +229,12 @@ def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
 
 
 def with_checkpoints(txn: Txn, store: str) -> list[str]:
-    """The UUIDs of these images."""
+    """Return the UUIDs of the images that have a checkpoint of an unfinished copy in `store`."""
     return list(users.below(txn, _CHECKPOINTS + f"{store}.".encode()))
 
 
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
-    """The one before is deleted."""
+    """Replace the checkpoint of the image's unfinished copy, or clear it with None. The old manifest is deleted."""
     row = _CHECKPOINTS + f"{store}.{uuid}".encode()
     if (old := checkpoint(txn, store, uuid)) is not None and (new is None or old.key != new.key):
         delete(txn, store, old.key)
@@ -228,14 +247,14 @@ def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> N
 
 
 def usage(txn: Txn) -> dict[str, Usage]:
-    """Of the stores that have or had deduplicated data."""
+    """Return the totals of each store that has or had deduplicated data, by store name."""
     return {
         store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage) for store in users.below(txn, _TOTALS)
     }
 
 
 def count(txn: Txn, store: str, **changes: int) -> Usage:
-    """Add to fields of the store's `Usage`."""
+    """Add `changes` to the fields of the store's `Usage`, and return the new totals. No field drops below zero."""
     before = msgspec.structs.asdict(usage(txn).get(store) or Usage())
     after = {name: max(0, value + changes.get(name, 0)) for name, value in before.items()}
     txn.put_row("meta", _TOTALS + store.encode(), after)
@@ -246,14 +265,14 @@ def count(txn: Txn, store: str, **changes: int) -> Usage:
 
 
 class Pass(NamedTuple):
-    """The last one of a store, and how many manifests have been removed since."""
+    """A store's last full garbage collection pass: when it ended, and how many manifests have been removed since."""
 
     ended_us: int
     removals: int
 
 
 def last_pass(txn: Txn, store: str) -> Pass | None:
-    """None if one is wanted."""
+    """Return the store's last full garbage collection pass; None if none has run, or a new one was requested."""
     row = txn.row("meta", _PASSES + store.encode())
     return None if row is None else Pass(*row)
 

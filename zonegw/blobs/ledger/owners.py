@@ -1,11 +1,11 @@
-"""Owners: which image each piece of this zone's data belongs to, as the zone itself has recorded it.
+"""The zone's own record of which image owns each data key, and of the data's measured sha512.
 
-The registry's word is not enough to delete or to show data: who has a certificate can register an image with the key of
-another one's data. A row is written with the data and deleted when they are listed as garbage. Data without a row (the
-database was lost, and the data store was not) belong to the image that the registry names.
+The registry's record is not enough to delete or to serve data: any holder of a certificate can register an image with
+the key of another image's data. A row is written with the data, and deleted when they are listed as garbage. Data
+without a row (the database was lost, but the data store was not) belong to the image that the registry names.
 
-The sha512 that the zone has measured stays with the data until they are removed, whoever owns them. What a location
-says never replaces it: another zone could put false data here, and register them with the sha512 of the true ones.
+The sha512 that the zone has measured stays with the data until they are removed, even if their owner changes. A
+location's sha512 never replaces it: another zone could upload forged data, and register them with the genuine sha512.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,15 +16,15 @@ from zonegw.database.store import Txn
 from zonegw.records import GarbageRow, Image, Location, OwnerRow
 
 TABLE = "owners"
-# Images that are remembered of those that had the same data, one after the other.
+# The number of former owners that are remembered for a key.
 _BEFORE_MAX = 16
-# Damaged objects have rows of the table `meta` between these keys.
+# Corrupt objects have rows of the table `meta` between these keys.
 _DAMAGED = b"damaged."
 _DAMAGED_END = b"damaged/"
 
 
 def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
-    """Data of this zone belong to the image with this UUID from now on."""
+    """Record the image `uuid` as the owner of the data at these locations in this zone."""
     for location in locations:
         key = location["key"].encode()
         row: OwnerRow = {"uuid": uuid, "sha512": location["sha512"]}
@@ -36,24 +36,27 @@ def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
 
 
 def claim(txn: Txn, uuid: str, location: Location) -> None:
-    """The same for a location that comes from the registry."""
+    """Record the image `uuid` as the owner of a location from the registry, keeping any sha512 measured here."""
     record(txn, uuid, [{**location, "sha512": measured(txn, location["key"]) or location["sha512"]}])
 
 
 def restore(txn: Txn, uuid: str, key: str) -> None:
-    """The registry says that the image has the data with this key, which are listed as garbage."""
+    """Record the image `uuid` as the owner of data that are listed as garbage, because the registry reports so."""
     row: OwnerRow = {"uuid": uuid, "sha512": measured(txn, key)}
     txn.put_row(TABLE, key.encode(), row)
 
 
 def forget(txn: Txn, key: str) -> None:
-    """The data have become garbage."""
+    """Delete the key's owner record and corruption mark, because its data have become garbage."""
     txn.delete(TABLE, key.encode())
     txn.delete("meta", _DAMAGED + key.encode())
 
 
 def note_checked(txn: Txn, key: str, sha512: str, *, is_damaged: bool) -> None:
-    """The data were read, and had this sha512. Intact ones that had no digest keep it."""
+    """Record the result of an integrity check, which measured `sha512`, by setting or clearing the corruption mark.
+
+    Intact data without a recorded digest get this one. Keys without an owner are ignored.
+    """
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     if row is not None and is_damaged:
         txn.put_row("meta", _DAMAGED + key.encode(), sha512)
@@ -63,7 +66,10 @@ def note_checked(txn: Txn, key: str, sha512: str, *, is_damaged: bool) -> None:
 
 
 def expect(txn: Txn, key: str, sha512: str | None) -> None:
-    """Replace what a check has measured of adopted data before they were compared with the hashes of their image."""
+    """Overwrite the recorded sha512 of data that were adopted from another service.
+
+    A check may have recorded a digest of corrupt data, before they were compared with the hashes of their image.
+    """
     txn.put_row(TABLE, key.encode(), txn.row(TABLE, key.encode()) | {"sha512": sha512})
 
 
@@ -72,64 +78,70 @@ def is_damaged(txn: Txn, key: str) -> bool:
 
 
 def is_unreadable(txn: Txn, key: str) -> bool:
-    """Whether the data are withheld because they can't be read, and not for their digest."""
+    """Return whether the data are marked corrupt because they can't be read, rather than for a wrong digest."""
     return is_refuted(txn, key, "")
 
 
 def is_refuted(txn: Txn, key: str, sha512: str) -> bool:
-    """Whether data with this sha512 were found to be damaged, maybe by a hash of another algorithm."""
+    """Return whether the data were marked corrupt when they had this sha512, perhaps because another hash was wrong."""
     return bool(txn.row("meta", _DAMAGED + key.encode()) == sha512)
 
 
 def damaged(txn: Txn) -> list[str]:
-    """The keys of the objects that are withheld in their stores."""
+    """Return the keys of the data that the ledger marks as corrupt."""
     return [key.removeprefix(_DAMAGED).decode() for key, _ in txn.scan("meta", _DAMAGED, _DAMAGED_END)]
 
 
 def next_key(txn: Txn, after: str) -> str | None:
-    """The next key that has an owner."""
+    """Return the first data key after `after` that has an owner, or None at the end."""
     return next((key.decode() for key, _ in txn.scan(TABLE, after.encode() + b"\x00") if key.isascii()), None)
 
 
 def measured(txn: Txn, key: str) -> str | None:
-    """The sha512 of the data with this key, which may be garbage; None if the zone hasn't recorded it."""
+    """Return the sha512 that this zone has recorded for the key, even if it is garbage; None if there is none."""
     row: OwnerRow | GarbageRow | None = txn.row(TABLE, key.encode()) or txn.row("garbage", key.encode())
     return None if row is None else row.get("sha512")
 
 
 def describes(txn: Txn, location: Location, deposit: Mapping[str, Any]) -> bool:
-    """Whether a location tells the truth about the data of a remote upload. If it doesn't, deleting its image would
-    not remove them. Of an upload that a crash interrupted, size and sha512 are not known."""
+    """Return whether a location's store, size and sha512 match `deposit`, the record of an upload from another zone.
+
+    With a wrong location, deleting the image would not remove the data. If a crash interrupted the upload, its size and
+    sha512 are unknown and not compared.
+    """
     sha512 = measured(txn, location["key"])
     has_store = deposit.get("store", location["store"]) == location["store"]
     return has_store and sha512 in (None, location["sha512"]) and deposit.get("size", 0) in (0, location["size"])
 
 
 def pass_on(txn: Txn, uuid: str, heir: str, locations: Iterable[Location]) -> None:
-    """Of the data at these locations, what belonged to the first image belongs to the second from now on."""
+    """Transfer the data at these locations to the image `heir`, as far as the image `uuid` owns them."""
     record(txn, heir, [location for location in locations if owner(txn, location["key"]) == uuid])
 
 
 def owner(txn: Txn, key: str) -> str | None:
-    """The UUID of the image that the data with this key belong to; None if the zone hasn't recorded it."""
+    """Return the UUID of the image that owns the key's data, or None if this zone has recorded no owner."""
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     return None if row is None else row["uuid"]
 
 
 def had_another(txn: Txn, key: str) -> bool:
-    """Whether the data with this key belonged to another image before."""
+    """Return whether the key's data belonged to another image before their current owner."""
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     return row is not None and bool(row.get("before"))
 
 
 def had_before(txn: Txn, uuid: str, key: str) -> bool:
-    """Whether the data with this key belonged to the image before they passed to another one."""
+    """Return whether the image `uuid` is a former owner of the key's data."""
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     return row is not None and uuid in row.get("before", ())
 
 
 def owns(txn: Txn, image: Image, location: Location) -> bool:
-    """Whether the data at a location in this zone are the image's, and still those that the location describes."""
+    """Return whether the data at a location in this zone belong to `image`, and match the location's sha512.
+
+    This consults only the ledger. Without an owner record, the location is trusted unless something contradicts it.
+    """
     if not location["key"]:  # an operator can register any key, and LMDB takes no empty one
         return False
     key = location["key"]

@@ -1,4 +1,4 @@
-"""Changes of prefetched copies (`database.prefetched`), in ledger and catalogue at once. None needs the registry."""
+"""Changes prefetched copies (`database.prefetched`) in ledger and catalogue together, without the registry."""
 
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
@@ -9,7 +9,10 @@ from zonegw.records import Image, Location
 
 
 def replace(txn: Txn, catalogue: Catalogue, garbage: Garbage, image: Image, new: Location | None, ground: str) -> None:
-    """Give the image this prefetched copy, or none. `ground` is logged with the removal of the previous one."""
+    """Set the image's prefetched copy to `new`, or remove it with None.
+
+    A previous copy under another key becomes garbage; `ground` is the reason to log for its removal.
+    """
     uuid = image["uuid"]
     row = prefetched.get(txn, uuid)
     old = prefetched.location(txn, uuid)

@@ -1,9 +1,8 @@
-"""Reclaim: notes which image has certain data of this zone, if only the registry knows that.
+"""Updates the ledger when an image from the registry shows who owns data in this zone.
 
-Another zone may have put them here. Or an operator has put back an older copy of the database: some data that it lists
-as staged or deleted belong to an image by now. So until the catalogue has caught up with the registry, every image that
-arrives gets its data back. What has no owner any more is removed only if the registry agrees
-(`zonegw.blobs.collector`).
+Another zone may have uploaded the data. Or an operator has restored an older database, which lists data as staged or
+deleted that now belong to an image. So until the catalogue has caught up with the registry, every image that arrives
+gets its data back. Data without an owner are removed only if the registry agrees (`zonegw.blobs.collector`).
 """
 
 from functools import partial
@@ -20,7 +19,7 @@ from zonegw.records import Image, Location
 
 
 class Reclaim:
-    """Gives data back to their images."""
+    """Records images that arrive from the registry as the owners of their data in this zone."""
 
     def __init__(self, zone: str, catalogue: Catalogue, garbage: Garbage, staged: StagedData) -> None:
         self._zone = zone
@@ -31,12 +30,14 @@ class Reclaim:
         self.adopted: set[str] = set()
 
     def note_named(self, txn: Txn, keys: list[str]) -> None:
-        """An image has the data with these keys."""
+        """Queue an image's data keys for hashing after the commit, if they refer to objects adopted from another
+        service and are not marked corrupt.
+        """
         if adopted := [key for key in keys if is_adopted(key) and not owners.is_damaged(txn, key)]:
             txn.after_commit(partial(self.adopted.update, adopted))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
-        """The registry has sent this image, which is in the catalogue now."""
+        """Update the owner records for an image that the registry has just sent, and that is now in the catalogue."""
         image = self._catalogue.registered(txn, uuid)
         for location in image["locations"] if image is not None else ():
             if location["zone"] != self._zone or not is_valid(location["key"]):
@@ -54,12 +55,17 @@ class Reclaim:
 
     @staticmethod
     def _is_newly_adopted(txn: Txn, key: str) -> bool:
-        """A takeover registers data without the write-ahead queue."""
+        """Return whether `key` refers to an object adopted from another service that has no owner record yet.
+
+        A takeover from Glance registers such data without the write queue.
+        """
         return is_adopted(key) and owners.owner(txn, key) is None
 
     @staticmethod
     def _deposited(txn: Txn, image: Image, location: Location) -> None:
-        """Another zone has put the data here, and decides which image gets them."""
+        """Record `image` as the owner of another zone's upload, if the location is from that zone and matches the
+        data.
+        """
         key = location["key"].encode()
         deposit = txn.row("deposits", key)
         if deposit and deposit["from"] == location.get("placed_by") and owners.describes(txn, location, deposit):

@@ -1,7 +1,8 @@
-"""Series: the written manifests of one server, of one project, or of its builds with one sample, in order of creation.
+"""An index of manifests by creation time, which finds earlier images whose chunks a new upload could reuse.
 
-Entries are keys in the table `meta`. They say where to look for chunks, not who may use them. The value is true, or
-in a project's series the image's samples (`dedup.samples`).
+A *series* lists the manifests of one server, of one project, or of the project's builds that have a certain sample
+(`dedup.samples`). Entries are keys in the table `meta`. They show where to search for chunks, not who may use them. The
+value is true or, in a project's series, the image's samples.
 """
 
 from collections.abc import Iterator
@@ -19,7 +20,10 @@ def name(store: str, project: str | None, server: str | None) -> str:
 
 
 def with_sample(sample: bytes, of_project: str) -> str:
-    """The name of a project's series, or an entry of it, for the builds that have this sample."""
+    """Return the name of the index series for a project's builds that contain the chunk digest `sample`.
+
+    `of_project` is the name of the project's series. If it is a whole entry instead, return the corresponding entry.
+    """
     project, dot, rest = of_project.partition(".")
     return f"sample-{project}{sample.hex()}{dot}{rest}"
 
@@ -40,21 +44,24 @@ def put_samples(txn: Txn, series: str, entries: list[str], samples: bytes) -> No
 
 
 def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[str, bytes]]:
-    """Entries with their samples, backwards from the entry `before`."""
+    """Return up to `count` entries of a series, newest first, each with its image's sampled chunk digests.
+
+    With `before`, start with the entry that precedes it.
+    """
     first = _ENTRIES + series.encode()
     rows = txn.scan("meta", first, first + b"\xff" if before is None else _ENTRIES + before.encode(), reverse=True)
     return [(key.removeprefix(_ENTRIES).decode(), _samples_in(data)) for key, data in islice(rows, count)]
 
 
 def _samples_in(data: bytes) -> bytes:
-    with suppress(ValueError, TypeError):  # a damaged row is no reason to fail an upload
+    with suppress(ValueError, TypeError):  # a corrupt row is no reason to fail an upload
         if isinstance(value := unpack(data), bytes):
             return value
     return b""
 
 
 def image_of(one: str) -> tuple[str, str]:
-    """UUID and key of an entry."""
+    """Return the image UUID and the data key that an index entry contains."""
     *_rest, uuid, key = one.split(".")
     return uuid, key
 
@@ -65,7 +72,7 @@ def remove(txn: Txn, entries: list[str]) -> None:
 
 
 def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
-    """UUIDs and keys: backwards from that time, then forwards."""
+    """Yield (image UUID, data key) for a series: first backwards in time from `created_us`, then forwards."""
     first = _ENTRIES + series.encode()
     middle = _ENTRIES + entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):

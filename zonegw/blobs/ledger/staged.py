@@ -18,7 +18,10 @@ HOUR_US = 3_600_000_000
 
 
 class StagedData:
-    """`staged` by UUID: a location of this zone, with "since_us"."""
+    """The ledger's record of staged data, which wait for an import.
+
+    The table `staged` maps an image's UUID to a location in this zone, with the time of staging in "since_us".
+    """
 
     def __init__(self, quarantine: Quarantine, garbage: Garbage, limits: Limits) -> None:
         self._garbage = garbage
@@ -33,14 +36,14 @@ class StagedData:
         return len(self._staged)
 
     def get(self, uuid: str) -> StoredLocation | None:
-        """Where the image's staged data are."""
+        """Return the location of the image's staged data, or None if it has none."""
         row = self._staged.get(uuid)
         if row is None:
             return None
         return cast("StoredLocation", {name: value for name, value in row.items() if name != "since_us"})
 
     def follow(self, txn: Txn, key: bytes) -> None:
-        """Another gateway of the group has changed this row."""
+        """Update the in-memory copy of the row `key` after another gateway of the group has changed it."""
         uuid = str(UUID(bytes=key))
         row = txn.row("staged", key)
         self._staged.pop(uuid, None)
@@ -49,16 +52,16 @@ class StagedData:
         self._show(uuid, row)
 
     def size(self, uuid: str) -> int | None:
-        """Bytes of the image's staged data, if it has any."""
+        """Return the size of the image's staged data in bytes, or None. Uncommitted changes are included."""
         row = self._staged.get(uuid)
         return None if row is None else row["size"]
 
     def committed_size(self, uuid: str) -> int | None:
-        """The same for clients: it changes with the commit."""
+        """Return the size of the image's staged data as of the last commit, which is what clients see; or None."""
         return self._committed_sizes.get(uuid)
 
     def committed_sizes(self) -> dict[str, int]:
-        """As `sizes`, for clients."""
+        """Return the sizes of all staged data by image UUID, as of the last commit, which is what clients see."""
         return dict(self._committed_sizes)
 
     def _show(self, uuid: str, row: StagedRow | None) -> None:
@@ -68,7 +71,7 @@ class StagedData:
             self._committed_sizes[uuid] = row["size"]
 
     def sizes(self) -> dict[str, int]:
-        """Bytes by image."""
+        """Return the sizes of all staged data by image UUID. Uncommitted changes are included."""
         return {uuid: row["size"] for uuid, row in self._staged.items()}
 
     def put(self, txn: Txn, uuid: str, placed: StoredLocation, now_us: int) -> None:
@@ -78,7 +81,7 @@ class StagedData:
         txn.after_commit(partial(self._show, uuid, row))
 
     def move(self, txn: Txn, uuid: str, heir: str) -> None:
-        """The staged data of an image, if it has any, are those of another one from now on."""
+        """Transfer the staged data of the image `uuid`, if it has any, to the image `heir`."""
         row = self._staged.get(uuid)
         if row is not None:
             txn.put_row("staged", UUID(heir).bytes, row)
@@ -87,18 +90,18 @@ class StagedData:
             txn.after_commit(partial(self._show, heir, row))
 
     def take(self, txn: Txn, uuid: str) -> None:
-        """The image owns its staged data from now on."""
+        """Delete the record of the image's staged data, but keep the data, as when the image becomes their owner."""
         txn.delete("staged", UUID(uuid).bytes)
         self._staged.pop(uuid, None)
         txn.after_commit(partial(self._show, uuid, None))
 
     def discard(self, txn: Txn, uuid: str) -> None:
-        """The image's staged data, if it has any, are garbage."""
-        row: StagedRow | None = txn.row("staged", key_of(uuid))  # it is still there if a transaction failed
+        """List the image's staged data, if it has any, as garbage."""
+        row: StagedRow | None = txn.row("staged", key_of(uuid))  # unlike memory, it survives a failed transaction
         if row is not None:
             self._garbage.discard(txn, [row])
             self.take(txn, uuid)
 
     def expired(self, now_us: int) -> list[str]:
-        """Images whose data have waited for longer than `staged_keep_h`."""
+        """Return the UUIDs of the images whose staged data are older than `staged_keep_h`."""
         return [uuid for uuid, row in self._staged.items() if row["since_us"] < now_us - self._keep_us]

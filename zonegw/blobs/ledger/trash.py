@@ -1,4 +1,4 @@
-"""Trash: deleted images whose data this zone keeps for a delay, so that an operator can undelete them."""
+"""The trash: deleted images whose data this zone keeps for a retention period, so that they can be undeleted."""
 
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -16,13 +16,13 @@ from zonegw.database.store import Txn, u64, unpack
 from zonegw.records import Image, Location, Standing, TrashRow
 
 HOUR_MS = 3_600_000
-_NEVER_MS = 1 << 53  # when a last copy is due
+_NEVER_MS = 1 << 53  # the `due_ms` of a last copy, which doesn't expire
 _LOST_ZONES = b"kept.lost_zones"
 _REVOKED = b"kept.revoked"
 
 
 class Kept(NamedTuple):
-    """A project's copies by rule in the trash. Of their `stored_bytes`, `last_bytes` are those of last copies."""
+    """The totals of a project's retained copies. `last_bytes` is the part of `stored_bytes` that last copies take."""
 
     images: int = 0
     stored_bytes: int = 0
@@ -30,10 +30,11 @@ class Kept(NamedTuple):
 
 
 class Trash:
-    """`graves` has a `TrashRow` by UUID, `graves_due` the same keys in the order of `due_ms`.
+    """The ledger's record of the deleted images whose data this zone still retains.
 
-    The delay counts only while the gateway runs (`RunningClock`), and only while the row's standing permits a
-    deletion. A rule's copy of a backup is `undecided` at first (`zonegw.blobs.last_copies`).
+    The table `graves` has a `TrashRow` by UUID, and `graves_due` indexes it by `due_ms`. The retention period counts
+    only while the gateway runs (`RunningClock`), and only while the row's status (`standing`) permits a deletion. A
+    replicated backup starts as `undecided` (`zonegw.blobs.last_copies`).
     """
 
     def __init__(self, clock: RunningClock, rules: DeletionRules, zone: str) -> None:
@@ -47,8 +48,11 @@ class Trash:
         self._on_last_copy = listener
 
     def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
-        """Keep the data of a deleted image; False if no delay holds for them. A second delete of the image does not
-        extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`."""
+        """Put a deleted image and its `own` locations into the trash; return False if there is no reason to retain it.
+
+        A repeated delete may add locations, but doesn't extend a running retention period. `by_stranger` selects the
+        period `DeletionRules.strangers_delay_h`, if that is longer.
+        """
         is_replica = self._zone in replicas.of(image)
         keep_ms = replicas.keep_s(image, self._zone) * 1000
         delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
@@ -76,7 +80,10 @@ class Trash:
         return True
 
     def set_standing(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image) -> TrashRow:
-        """Suspend or resume the delay, as the standing requires. `found` has the present number and locations."""
+        """Store a trashed image's new retention status, suspend or resume its retention period, and return the new row.
+
+        `found` supplies the image's current number and locations.
+        """
         left_ms = round(self.left_s(trashed) * 1000)
         new = trashed | {"standing": standing, "locations": found["locations"]}
         new["image"] = trashed["image"] | {"number": found["number"]}
@@ -96,7 +103,9 @@ class Trash:
         return new
 
     def revoke_removal(self, txn: Txn) -> None:
-        """A copy that has left the trash is a last copy again. `zonegw.blobs.last_copies` gets its record back."""
+        """Record that a purged copy has become a last copy again, so that `zonegw.blobs.last_copies` restores its
+        row.
+        """
         txn.put_row("meta", _REVOKED, revoked_removals(txn) + 1)
         self.request_review(txn)
 
@@ -105,12 +114,14 @@ class Trash:
         txn.after_commit(self._on_last_copy)
 
     def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:
-        """The delay is over, but something else retains the data: review them again then."""
+        """Schedule another review in `seconds` for an image whose retention period is over, but that must still be
+        kept.
+        """
         self.remove(txn, trashed)
         _add(txn, trashed | {"due_ms": self.clock.now_ms() + int(seconds * 1000) + 1, "is_overdue": True})
 
     def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
-        """In the order of their UUIDs, after this one."""
+        """Yield the rows of the actual and possible last copies in UUID order, starting after the UUID `after`."""
         for key, _ in txn.scan("graves_due", u64(_NEVER_MS) + bytes.fromhex(after.replace("-", "")) + b"\x00"):
             trashed = None
             with skipped("a last copy"):
@@ -123,28 +134,31 @@ class Trash:
         return trashed
 
     def all(self, txn: Txn) -> Iterator[TrashRow]:
-        """In the order in which their delays end."""
+        """Yield all rows of the trash, in the order in which their retention periods end."""
         for key, _ in txn.scan("graves_due"):
             yield unpack(txn.get("graves", key[8:]) or b"")
 
     def remove(self, txn: Txn, trashed: TrashRow) -> None:
-        """Delete the row; the caller decides what happens to the data."""
+        """Delete the image's row from the trash. The caller decides what happens to the data."""
         txn.delete("graves", UUID(trashed["image"]["uuid"]).bytes)
         txn.delete("graves_due", _due_key(trashed))
         _count(txn, trashed, -1)
 
     def expired(self, txn: Txn, rows_max: int) -> list[bytes]:
-        """Images whose delay has ended: their keys in `graves_due`."""
+        """Return the keys in the index `graves_due` of up to `rows_max` images whose retention period has ended."""
         due = txn.scan("graves_due", b"", u64(self.clock.now_ms() + 1))
         return [key for key, _ in islice(due, rows_max)]
 
     def at(self, txn: Txn, due: bytes) -> TrashRow:
-        """The image with this key in `graves_due`."""
+        """Return the trash row for a key of the expiry index `graves_due`."""
         trashed: TrashRow = txn.row("graves", due[8:])
         return trashed
 
     def left_s(self, trashed: TrashRow) -> float:
-        """Seconds until the delay ends, if the gateway keeps running. Of a last copy: the whole delay."""
+        """Return the seconds that remain of the image's retention period, if the gateway keeps running.
+
+        For a last copy the period is suspended, so the value doesn't decrease.
+        """
         left_ms = trashed.get("delay_ms", 0 if "is_overdue" in trashed else trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
 
@@ -154,7 +168,11 @@ class Trash:
 
 
 def standing_of(trashed: TrashRow) -> Standing:
-    """Release 0.3.0 suspends and begins delays without writing the standing."""
+    """Return the retention status of an image in the trash.
+
+    It is inferred if the stored one is missing or inconsistent: release 0.3.0 suspends and resumes retention periods
+    without updating it.
+    """
     standing = trashed.get("standing")
     if standing is None or bool(reasons(Evidence(standing))) != is_last(trashed):
         return "last" if is_last(trashed) else "deleted"
@@ -162,23 +180,27 @@ def standing_of(trashed: TrashRow) -> Standing:
 
 
 def is_last(trashed: TrashRow) -> bool:
-    """Whether the copy is, or may be, the last one of its server."""
+    """Return whether the trashed image is, or may be, a last copy, so that its retention period is suspended."""
     return "delay_ms" in trashed
 
 
 def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
-    """The data of a copy in the trash were looked for. A restore doesn't choose a copy without data."""
+    """Record whether a trashed image's data were found in the store, so that a restore skips a copy without data."""
     if (trashed := txn.row("graves", UUID(uuid).bytes)) is not None:
         locations = [at | {"status": "active" if is_there else "pending"} for at in trashed["locations"]]
         txn.put_row("graves", UUID(uuid).bytes, trashed | {"locations": locations})
 
 
 def lend(txn: Txn, trashed: TrashRow, until_us: int) -> None:
+    """Grant temporary access to a retained copy, until the time `until_us`."""
     txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed | {"lent_until_us": until_us})
 
 
 def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
-    """The kept copy with this UUID as an image: one that is lent, or a last one while its zone can't be reached."""
+    """Return the retained copy `uuid` as an image, if clients may read it now; otherwise None.
+
+    They may while temporary access is granted, or if it is a last copy whose home zone is unreachable.
+    """
     trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
     if trashed is None:
         return None

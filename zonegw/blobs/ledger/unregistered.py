@@ -1,7 +1,8 @@
-"""Unregistered copies: data of this zone that a restored registry lacks, or whose protection by a rule it lacks.
+"""Tracks unregistered copies: data in this zone whose location or replication settings a restored registry has lost.
 
-The image's row in `unseen` has the last version that named the data, and under `registered` the registry's present one.
-The catalogue has the two merged. So clients list and download the image as before, and its delete finds the data.
+The image's row in `unseen` has the last version that referred to the data, and under `registered` the registry's
+current version. The catalogue has the two merged. So clients list and download the image as before, and its delete
+finds the data.
 """
 
 from typing import Any, cast
@@ -28,20 +29,24 @@ _OF_DATA = (
 
 
 def row_of(txn: Txn, uuid: str) -> UnseenRow | None:
-    """The image's row, if it has unregistered copies."""
+    """Return the image's row in the table `unseen` if it has copies that the registry has lost; otherwise None."""
     row: UnseenRow | None = txn.row("unseen", key_of(uuid))
     return row if row is not None and "registered" in row else None
 
 
 class Unregistered:
-    """Notes such copies, and keeps them in the catalogue."""
+    """Records this zone's copies that a restored registry has lost, and keeps them visible in the catalogue."""
 
     def __init__(self, zone: str, catalogue: Catalogue) -> None:
         self._zone = zone
         self._catalogue = catalogue
 
     def arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
-        """The registry's image as the catalogue is to have it."""
+        """Return an image from the registry as the catalogue should store it: merged with any local copies that it
+        lacks.
+
+        Also creates, updates or deletes the record of these copies.
+        """
         uuid = image["uuid"]
         row = row_of(txn, image["uuid"])
         trashed: TrashRow | None = txn.row("graves", key_of(uuid))
@@ -64,14 +69,19 @@ class Unregistered:
         return image
 
     def missing(self, txn: Txn, image: Image) -> bool:
-        """The registry lacks the image. Returns whether it stays in the catalogue, for its data here."""
+        """Handle an image that the registry has lost. Return whether its data here were recorded as an unregistered
+        copy.
+        """
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
         # The registry refuses the data of an undeleted image while it has the deleted one again.
         is_undeleted = any(is_valid(at["key"]) and owners.had_another(txn, at["key"]) for at in image["locations"])
         return (is_undeleted or not is_being_sent) and self.add(txn, _with_pending(txn, image), None)
 
     def add(self, txn: Txn, image: Image, registered: Image | None) -> bool:
-        """Note the image's data, which its `registered` version lacks. False if none of them are this zone's."""
+        """Record the image's data in this zone as a copy that the registry's version, `registered`, lacks.
+
+        Return False if the image has no such data here.
+        """
         row = row_of(txn, image["uuid"])
         if (record := self._joined(txn, [image, *([row["image"]] if row else ())])) is not None:
             registered = row["registered"] if row and registered else registered
@@ -81,7 +91,10 @@ class Unregistered:
         return record is not None
 
     def deleted(self, txn: Txn, image: Image) -> Image:
-        """The deleted image with all its data here, also a rule's copy whose registration was still pending."""
+        """Return a deleted image with its unregistered locations in this zone added, and drop their separate record.
+
+        This includes a replicated copy whose registration was still a pending write.
+        """
         row = row_of(txn, image["uuid"])
         records = [row["image"]] if row and _is_same(row["image"], image) else []
         if records:
@@ -92,7 +105,10 @@ class Unregistered:
         return image if record is None else self._with(image, record, record["locations"])
 
     def remove(self, txn: Txn, row: UnseenRow) -> None:
-        """Let the catalogue have only what the registry has. The caller decides what happens to the data."""
+        """Delete the image's `unseen` row, and reset its catalogue entry to the registry's version.
+
+        The caller decides what happens to the data.
+        """
         fates.forget_unseen(txn, row["image"]["uuid"])
         if "registered" in row and self._catalogue.intact_copy(txn, key_of(row["image"]["uuid"])):
             self._catalogue.replace(txn, row["image"]["uuid"], row["registered"])
@@ -103,7 +119,11 @@ class Unregistered:
         fates.note_unseen(txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered})
 
     def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
-        """The first version with the own locations of all. An unfinished import of this zone is repeated instead."""
+        """Merge versions of one image: return the first with data, with this zone's locations from all; None without
+        any.
+
+        Versions from an unfinished import of this zone are skipped, because the import is repeated instead.
+        """
         records = [one for one in records if one["status"] in WITH_DATA and self._zone not in one.get("imported", ())]
         own: dict[str, Location] = {}
         for record in (one for one in records if _is_same(records[0], one)):
@@ -131,7 +151,9 @@ class Unregistered:
         return image if self._catalogue.shows(image) else None
 
     def _with(self, image: Image, record: Image, own: list[Location]) -> Image:
-        """The image with these locations, and with the protection and the data that the record has."""
+        """Return `image` with the `own` locations added, and with the data attributes and this zone's replication
+        settings from `record` where `image` lacks them.
+        """
         zone = self._zone
         named = {at["key"] for at in image["locations"]}
         image = image | {"locations": [*image["locations"], *(at for at in own if at["key"] not in named)]}
@@ -148,7 +170,7 @@ class Unregistered:
 
 
 def _with_pending(txn: Txn, image: Image) -> Image:
-    """The image with the locations that this zone's pending writes give it."""
+    """Return the image with its locations as they are after this zone's pending writes."""
     row: OverlayRow = txn.row("overlay", key_of(image["uuid"])) or overlay.empty()
     patched = image
     for patch in () if overlay.pending_create(row) else row["patches"]:
@@ -158,6 +180,9 @@ def _with_pending(txn: Txn, image: Image) -> Image:
 
 
 def _is_same(record: Image, image: Image) -> bool:
-    """After a restore an image may have another number, and any tenant can take its UUID."""
+    """Return whether two records with one UUID are the same image, judging by sha512, number and creation time.
+
+    After a restore of the registry, an image may have another number, and any tenant can take its UUID.
+    """
     has_other_data = len({sha512_of(record), sha512_of(image)} - {None}) > 1
     return not has_other_data and (record["number"] == image["number"] or record["created_at"] == image["created_at"])

@@ -1,7 +1,8 @@
-"""Users: which manifests may refer to the packs of an upload. Keys in the table `meta`.
+"""An index of which manifests may refer to the packs that an upload has written, as keys in the table `meta`.
 
-Manifests form *families*: the backups of one server, or the copies of one image. A row says that a family uses packs of
-an upload, so a further backup adds two rows, however many packs it uses. A row too many costs a sweep some reading.
+Manifests form *families*: the backups of one server, or the copies of one image. A row states that a family uses packs
+of an upload, so a further backup adds two rows, however many packs it uses. A surplus row only makes garbage collection
+read more.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,7 +14,7 @@ _MEMBERS = b"dedup.family."
 
 
 def below(txn: Txn, prefix: bytes, after: str = "") -> Iterator[str]:
-    """The rest of each key with this prefix."""
+    """Iterate over the `meta` keys that start with `prefix`, without that prefix, starting after the suffix `after`."""
     rows = txn.scan("meta", prefix + after.encode() + b"\x00", prefix + b"\xff")
     return (key.removeprefix(prefix).decode() for key, _ in rows)
 
@@ -27,13 +28,13 @@ def _member(family: str, key: str) -> bytes:
 
 
 def lacking(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> list[bytes]:
-    """The rows that `add` would write."""
+    """Return the keys of the index rows that are still missing for this manifest, and that `add` would write."""
     rows = _member(family, key), *(_use(upload, family) for upload in uploads)
     return [row for row in rows if txn.get("meta", row) is None]
 
 
 def add(txn: Txn, family: str, key: str, uploads: Iterable[bytes]) -> None:
-    """The manifest with this key refers to packs of these uploads."""
+    """Record that the manifest `key` belongs to `family`, and refers to packs that these `uploads` have written."""
     for row in lacking(txn, family, key, uploads):
         txn.put_row("meta", row, True)
 
@@ -51,15 +52,20 @@ def families(txn: Txn, upload: bytes) -> Iterator[str]:
 
 
 def members(txn: Txn, family: str) -> list[str]:
-    """Their keys. A leader of release 0.2.0 leaves those of removed manifests."""
+    """Return the manifest keys of a family: one server's backups, or one image's copies.
+
+    The list may include removed manifests, which a leader of release 0.2.0 leaves behind.
+    """
     return list(below(txn, _member(family, "")))
 
 
 def all_uses(txn: Txn, after: str) -> Iterator[str]:
-    """As UPLOAD.FAMILY."""
+    """Iterate over the index rows "UPLOAD.FAMILY" after `after`. Each means that a group of manifests (a family) uses
+    packs of that upload.
+    """
     return below(txn, _USES, after)
 
 
 def all_members(txn: Txn, after: str) -> Iterator[str]:
-    """As FAMILY.KEY."""
+    """Iterate over the index rows "FAMILY.KEY" after `after`. Each assigns a manifest to its group (its family)."""
     return below(txn, _MEMBERS, after)

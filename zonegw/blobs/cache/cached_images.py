@@ -1,4 +1,4 @@
-"""Cached images: which images of other zones are cached, pinned, prefetched or to be fetched.
+"""Records which images of other zones are cached, pinned, prefetched or queued for fetching.
 
 The rows are few and kept in memory too, because the cache consults them when it evicts.
 """
@@ -19,9 +19,13 @@ POLICY = "policy"
 
 @dataclass(slots=True)
 class CachedImage:
-    """`key` names the data while they are cached, `since_us`; they were found to have `sha512`. `pinned` says who had
-    them pinned, so that they stay. `prefetched` images were fetched by policy before; that is repeated only if the
-    policy says `again`. `asked`: an operator wants the data, and they are not fetched yet."""
+    """The data cache's record of one image.
+
+    - `key`, `since_us`, `sha512`: the key of its cached data (None if not cached), their time and measured digest.
+    - `pinned`: who has protected the data from eviction, an operator or the policy.
+    - `prefetched`: the policy has fetched it before, and repeats that only with its setting `again`.
+    - `asked`: an operator has requested the data, and they are not fetched yet.
+    """
 
     uuid: str
     size: int
@@ -35,7 +39,10 @@ class CachedImage:
 
 
 class CachedImages:
-    """`cache` by UUID, in this machine's own store. `find` returns the catalogue's image with a UUID."""
+    """The data cache's records by image UUID, kept in memory and in the table `cache` of this machine's own database.
+
+    `find` looks up an image in the catalogue.
+    """
 
     def __init__(
         self, store: Store, find: Callable[[str], Image | None], quarantine: Quarantine, now_us: Callable[[], int]
@@ -47,7 +54,7 @@ class CachedImages:
         self._by_key = {image.key: image for image in self._by_uuid.values() if image.key is not None}
 
     def found(self, keys: Collection[str]) -> None:
-        """At start: `keys` are the files that exist."""
+        """Reconcile the records at startup with `keys`, the files that exist: mark all other data as evicted."""
         for key in [key for key in self._by_key if key not in keys]:
             self.evicted(key)
 
@@ -59,16 +66,16 @@ class CachedImages:
         return self._by_uuid.get(uuid)
 
     def of(self, key: str) -> CachedImage | None:
-        """The image whose data are cached under the key."""
+        """Return the record of the image whose data are cached under `key`, or None."""
         return self._by_key.get(key)
 
     def has_data(self, uuid: str, key: str) -> bool:
-        """Whether the image exists and the data with this key are its own."""
+        """Return whether the image exists, and has a location with this key."""
         image = self.find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
 
     def image_size(self, uuid: str) -> int | None:
-        """According to the catalogue; None for an image that is gone."""
+        """Return the image's size according to the catalogue; None if the image is gone or has no size."""
         image = self.find(uuid)
         return None if image is None else image["size"]
 
@@ -85,7 +92,7 @@ class CachedImages:
         return sum(image.size for image in self._by_uuid.values() if image.pinned is not None)
 
     def fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
-        """The image has no other cached data."""
+        """Record that the image's data are now cached under `key`. The image must have no other cached data."""
         image = self._known(uuid, size)
         image.key, image.sha512, image.md5, image.since_us = key, sha512, md5, self._now_us()
         self._by_key[key] = image
@@ -109,7 +116,7 @@ class CachedImages:
             self._save(image)
 
     def asked(self) -> list[str]:
-        """Images that operators want and that are not fetched yet."""
+        """Return the UUIDs of the images that operators have queued for caching, and that are not fetched yet."""
         return [image.uuid for image in self._by_uuid.values() if image.asked]
 
     def ask(self, uuid: str, size: int) -> None:
@@ -130,7 +137,7 @@ class CachedImages:
             self._save(image)
 
     def forget(self, uuid: str) -> None:
-        """The image is deleted."""
+        """Delete the image's cache record, including its pin. The cached file is not touched."""
         image = self._by_uuid.pop(uuid, None)
         if image is None:
             return
@@ -142,7 +149,7 @@ class CachedImages:
         return self._by_uuid.setdefault(uuid, CachedImage(uuid, size, self._now_us()))
 
     def _save(self, image: CachedImage) -> None:
-        """Write the row, or delete it if it has no content."""
+        """Persist the record, or delete it if the image is neither cached, pinned, prefetched nor queued."""
         if image.key is None and image.pinned is None and not image.prefetched and not image.asked:
             return self.forget(image.uuid)
         row = {name: getattr(image, name) for name in CachedImage.__slots__}

@@ -2,8 +2,8 @@
 
 One fetch serves any number of clients, which read while it runs. The last chunk is held back until the whole matches
 its digest, so that no client takes wrong data for a complete image. A file is in the cache under its key only after it
-was verified and fsynced; its mtime is the time of its last use. A fetch that fails leaves its part for the next one.
-Data for which there is no room stream past the cache.
+was verified and fsynced; its mtime is the time of its last use. A failed fetch leaves its partial file for the next.
+Data that don't fit into the cache are streamed directly to the client.
 
 A key alone says nothing about the bytes: another zone can register it for false data first, and for a true image later.
 So a file or a running fetch serves only a location with its sha512, or else the image for which it was fetched.
@@ -36,8 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 class DataCache:
-    """Files under `directory`: at most `data_cache_max_bytes` together, and `data_pinned_max_bytes` of pinned images
-    beside that."""
+    """An LRU cache of other zones' image data, as files under `directory`.
+
+    It holds at most `data_cache_max_bytes`, plus up to `data_pinned_max_bytes` of pinned images.
+    """
 
     def __init__(self, directory: Path, receiver: Receiver, images: CachedImages, limits: Limits) -> None:
         self._directory = directory
@@ -61,11 +63,13 @@ class DataCache:
         self._fetch_listeners: list[Callable[[str, int, bool], None]] = []
 
     def on_fetch(self, listener: Callable[[str, int, bool], None]) -> None:
-        """Call `listener(zone, received_bytes, has_failed)` after each fetch, with the zone that was asked first."""
+        """Call `listener(zone, received_bytes, has_failed)` after each fetch, with the zone of the image's first
+        copy.
+        """
         self._fetch_listeners.append(listener)
 
     def _found(self) -> OrderedDict[str, int]:
-        """Sizes by key, least recently used first."""
+        """Scan the cache directory, and return the file sizes by key, least recently used first."""
         paths = [path for path in self._directory.iterdir() if is_plain_key(path.name) and path.is_file()]
         entries = [(path.stat().st_mtime_ns, path.name, path.stat().st_size) for path in paths]
         return OrderedDict((name, size) for _, name, size in sorted(entries))
@@ -85,30 +89,30 @@ class DataCache:
         return image is not None and image.pinned is not None
 
     def files(self) -> dict[str, int]:
-        """Sizes of the cached files by key."""
+        """Return the sizes of the cached files, by key."""
         return dict(self._files)
 
     def last_used_us(self, key: str) -> int:
-        """When the file was last read; 0 if it was deleted by hand, or the disk fails."""
+        """Return when the cached file was last used, in Unix microseconds; 0 if it is missing, or the disk fails."""
         with suppress(OSError):
             return (self._directory / key).stat().st_mtime_ns // 1000
         return 0
 
     def hits(self, key: str) -> int:
-        """How often the data were read from the cache since the gateway's start."""
+        """Return how often the key's data were read from the cache since the gateway started."""
         return self._hits[key]
 
     def fetching(self) -> dict[str, Fetch]:
-        """Running fetches by key."""
+        """Return the running fetches, by key."""
         return dict(self._fetches)
 
     def sha512(self, key: str) -> str | None:
-        """Of the file, when it was fetched."""
+        """Return the sha512 that the cached file had when it was fetched, or None if it is not known."""
         known = self._images.of(key)
         return None if known is None else known.sha512
 
     def has(self, locations: Sequence[Location]) -> bool:
-        """Whether the data of one of these locations are cached."""
+        """Return whether the data of any of these locations are cached."""
         return any(self._holds(at["key"], at["sha512"], at["md5"]) for at in locations)
 
     def _holds(self, key: str, sha512: str | None, md5: str | None, uuid: str | None = None) -> bool:
@@ -120,8 +124,11 @@ class DataCache:
     # Reading.
 
     async def open(self, uuid: str, locations: Sequence[Location], *, wanted: bool = True) -> Path | Stream:
-        """The complete file of one of an image's locations, or a stream: a running fetch, or data that pass the cache.
-        `wanted`: a client waits for the data; otherwise they are only of use in the cache. Raises DataUnavailable."""
+        """Return the path of the image's cached file, or else a stream that fetches its data from another zone.
+
+        `wanted` means that a client is waiting; then data that don't fit into the cache are streamed without caching.
+        Raises DataUnavailable if the fetch fails, or if data that are not `wanted` don't fit.
+        """
         size = self._images.image_size(uuid) if any(at["size"] is None for at in locations) else None
         expected = expected_of(uuid, locations, size)
         found = self.begin(expected, wanted=wanted)
@@ -137,8 +144,10 @@ class DataCache:
         return Passing(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
 
     def begin(self, expected: Expected, *, wanted: bool = True) -> File | Fetch | None:
-        """The complete file, or a fetch, which is started if necessary; None if the cache can't take the data. Raises
-        DataUnavailable."""
+        """Return the cached file with the expected data, or a running fetch of them, which is started if necessary.
+
+        Returns None if the cache can't take the data. Raises DataUnavailable.
+        """
         for key in [copy.key for copy in expected.copies]:
             if not self._holds(key, expected.sha512, expected.md5, expected.uuid) or self._files[key] != expected.size:
                 self.evict(key)
@@ -154,18 +163,23 @@ class DataCache:
         return fetch
 
     def path(self, key: str) -> Path | None:
-        """The complete data with this key, if they are cached. This does not count as a use."""
+        """Return the path of the key's cached file, or None. This doesn't count as a use for the eviction order."""
         if key in self._files and not os.path.isfile(self._directory / key):
             self.evict(key)  # an operator deleted the file, or the disk fails
         return self._directory / key if key in self._files else None
 
     def peek(self, key: str) -> tuple[Path, int] | None:
-        """The same with their size."""
+        """Return the path and size of the key's cached file, or None. This doesn't count as a use for the eviction
+        order.
+        """
         path = self.path(key)
         return None if path is None else (path, self._files[key])
 
     async def find(self, key: str) -> File | Stream | None:
-        """The complete data with this key, in the cache of any gateway of this zone. Their zone may have lost them."""
+        """Return the key's complete data from the cache of any gateway of this zone, or None.
+
+        Other zones are not contacted. This finds data even after their home zone has lost them.
+        """
         if (path := self.path(key)) is not None:
             return self._use(path)
         return await siblings.find(key) if (siblings := self._receiver.siblings) else None
@@ -181,10 +195,12 @@ class DataCache:
             os.utime(path)
         return File(path, self.disk)
 
-    # Room.
+    # Free space.
 
     def _evictable(self) -> list[tuple[int, Callable[[], None]]]:
-        """Size and removal of all that may be evicted, in this order."""
+        """Return (size, function that deletes it) for each unpinned file, in eviction order: partial files come
+        first.
+        """
         parts = [part for uuid, part in self._parts.items() if not self._images.is_pinned(uuid)]
         return [
             *((part.synced, partial(self._drop_part, part.uuid)) for part in parts),
@@ -195,13 +211,16 @@ class DataCache:
         return sum(size for size, _ in self._evictable())
 
     def _promised(self, *, begun_only: bool = False) -> tuple[int, int]:
-        """What running fetches need of the cache's size, and how much must be free on its disk."""
+        """Return the space that running fetches need: bytes of the cache's size limit, and free bytes on the disk.
+
+        The second value includes the disk reserve.
+        """
         fetches = [fetch for fetch in self._fetches.values() if fetch.has_begun or not begun_only]
         coming = sum(fetch.size - fetch.received for fetch in fetches)
         return sum(fetch.size for fetch in fetches if not fetch.pinned), coming + self._limits.disk_reserve_bytes
 
     def _fits(self, size: int, pinned: bool, here: int) -> bool:
-        """Whether data fit after evictions. `here` bytes of them are on the disk already."""
+        """Return whether `size` bytes would fit after evictions, given that `here` of them are already on the disk."""
         of_cache, of_disk = self._promised()
         if not pinned and of_cache + size > self._limits.data_cache_max_bytes:
             return False
@@ -220,7 +239,9 @@ class DataCache:
             evict()
 
     def _can_free(self, size: int) -> bool:
-        """Whether `size` bytes would be free without all that may be evicted. Holes free nothing."""
+        """Return whether evicting all unpinned files would leave `size` bytes free. Holes in sparse files don't
+        count.
+        """
         lack = size - free_bytes(self._directory)
         paths = (part.path for uuid, part in self._parts.items() if not self._images.is_pinned(uuid))
         files = (self._directory / key for key in self._files if not self._is_pinned(key))
@@ -236,13 +257,15 @@ class DataCache:
                 return
 
     def give_way_to_upload(self, device: int, size: int) -> None:
-        """The same for the file system with this device number, unless that would not be enough. The directory of the
-        upload is not touched: it may hang."""
+        """Evict until `size` bytes are free on `device`, if the cache is on that device and can free enough.
+
+        It takes a device number because the upload's directory may hang, and must not be accessed.
+        """
         if device == self._directory.stat().st_dev and self._can_free(size):
             self.give_way(self._directory, size)
 
     def has_room(self, size: int) -> bool:
-        """Whether `size` more fits without evicting a complete file."""
+        """Return whether `size` more bytes fit into the cache without evicting a complete file."""
         of_cache, of_disk = self._promised()
         kept = sum(held for key, held in self._files.items() if not self._is_pinned(key))
         is_free = free_bytes(self._directory) >= of_disk + size
@@ -251,7 +274,7 @@ class DataCache:
     # Removing.
 
     def evict(self, key: str) -> None:
-        """Delete the file; clients that read it keep their open descriptor."""
+        """Delete the key's cached file. Clients that are reading it keep their open descriptor."""
         if self._files.pop(key, None) is not None:
             remove(self._directory / key)
             self._changed()
@@ -263,7 +286,7 @@ class DataCache:
         self.scan_due.set()
 
     def rename(self, key: str, new_key: str) -> None:
-        """The data have lost their location, and are those of another one. Raises OSError."""
+        """Move cached data to `new_key`, because their location was replaced by another. Raises OSError."""
         if (known := self._images.of(key)) is not None and new_key not in self._files and self.path(key):
             (self._directory / key).rename(self._directory / new_key)
             self._files[new_key] = self._files.pop(key)
@@ -272,7 +295,7 @@ class DataCache:
             self._changed()
 
     def discard_damaged(self, key: str) -> None:
-        """Serve this file no more. Pinned data are fetched again at once, others when a client asks for them."""
+        """Evict a corrupt file. Pinned data are fetched again at once, other data when a client requests them."""
         self.evict(key)
 
     def _drop_part(self, uuid: str) -> None:
@@ -280,26 +303,30 @@ class DataCache:
             remove(part.path)
 
     def drop_useless_parts(self) -> None:
-        """Delete what failed fetches have left of images that are gone."""
+        """Delete the partial files that failed fetches have left for images that no longer exist."""
         for uuid in [uuid for uuid in self._parts if self._images.image_size(uuid) is None]:
             self._drop_part(uuid)
 
     def prune(self) -> tuple[int, int]:
-        """Evict until the cache has its size again; returns how many files and bytes that were."""
+        """Evict until the cache is within its size limit. Return the number and total bytes of the evicted complete
+        files.
+        """
         before = self.files()
         self._shrink()
         return len(before) - len(self._files), sum(before.values()) - sum(self._files.values())
 
     async def clean(self) -> None:
-        """Forget files that were deleted, or whose size has changed."""
+        """Drop the cache entries whose files were deleted from outside, or whose size has changed."""
         before = self.files()
         found = await asyncio.to_thread(self._found)
         for key in [key for key, size in before.items() if found.get(key) != size]:
             self.evict(key)
 
     def pin(self, uuid: str, size: int, by: str) -> None:
-        """Never evict the image's data, whether they are here or still to be fetched. Raises Conflict if the pinned
-        images would exceed `data_pinned_max_bytes`."""
+        """Protect the image's data from eviction, whether they are cached or still to be fetched.
+
+        Raises Conflict if the pinned images would exceed `data_pinned_max_bytes`.
+        """
         bound = self._limits.data_pinned_max_bytes
         held = 0 if self._images.is_pinned(uuid) else self._images.pinned_bytes + size
         if held > bound:
@@ -368,7 +395,9 @@ class DataCache:
         self._report(expected.copies[0].zone, fetch.received - fetch.resumed_at, not fetch.verified)
 
     async def _set_aside(self, fetch: Fetch, error: BaseException) -> None:
-        """Keep the part of a failed fetch, unless the data or the disk are at fault."""
+        """Keep a failed fetch's partial file for the next attempt, or delete it if the data or the disk were at
+        fault.
+        """
         if isinstance(error, WrongData):
             self._receiver.distrust(fetch.expected)
         elif not isinstance(error, OSError | DiskHangs):
@@ -396,7 +425,10 @@ class DataCache:
         return self._changed()
 
     async def take(self, expected: Expected, body: AsyncIterator[bytes]) -> None:
-        """Take a pinned image's data from an operator, and end a prefetch of them. Raises WrongData, StorageFull."""
+        """Cache a pinned image's data from an operator's upload, and cancel a running prefetch of them.
+
+        Raises WrongData, StorageFull.
+        """
         if not self._fits(expected.size, True, 0):
             raise StorageFull("the disk of the data cache has no free space for the image")
         make_room = partial(self.give_way, self._directory, expected.size + self._limits.disk_reserve_bytes)

@@ -1,4 +1,4 @@
-"""The sources of a fetch: the caches of the other gateways of this zone first, and then a pull from other zones."""
+"""Receives data for the cache: first from the caches of this zone's other gateways, and then from other zones."""
 
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -16,13 +16,13 @@ from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.records import Image
 
-# Transfers at once from one kind of source. Each holds about 2 MiB, and the 16 of one project fill a link.
+# Concurrent transfers from one kind of source. Each holds about 2 MiB, and one project's share of 16 fills a link.
 FETCHES_MAX = 32
 
 
 @dataclass(slots=True)
 class Progress:
-    """One transfer, whose next byte is at `offset`. `wanted` says whether a client waits for it."""
+    """The progress of one fetch: `offset` is the next byte to receive, and `wanted` means that a client is waiting."""
 
     expected: Expected
     offset: int
@@ -38,16 +38,22 @@ class Siblings(Protocol):
     """The caches of the other gateways of this zone."""
 
     async def find(self, key: str) -> Stream | None:
-        """The complete data with this key."""
+        """Return a stream of the key's data if another gateway has them completely cached; otherwise None."""
         ...
 
     def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
-        """The next bytes, from the gateway that fetches these data for the zone. Ends early if no other one does."""
+        """Stream the remaining bytes from the gateway that fetches these data for the whole zone.
+
+        The stream ends early if no other gateway does.
+        """
         ...
 
 
 class Receiver:
-    """Receives data for the cache. `find` returns the catalogue's image with a UUID."""
+    """Receives image data for the cache from this zone's other gateways, or else from other zones.
+
+    `find` looks up an image in the catalogue.
+    """
 
     def __init__(
         self, link: Link, own: OwnStores, find: Callable[[str], Image | None], siblings: Siblings | None = None
@@ -56,14 +62,16 @@ class Receiver:
         self._own = own
         self._find = find
         self.siblings = siblings
-        # Separate places: fetches that wait for a broken link must not hold up what this zone has.
+        # Separate queues: fetches that wait for a broken link must not delay fetches within this zone.
         self._near = FairQueue(FETCHES_MAX, "fetches")
         self._far = FairQueue(FETCHES_MAX, "fetches")
-        # Until when the siblings are not asked for an image.
+        # For data that arrived corrupt, until when the other gateways' caches are skipped.
         self._doubted: dict[Expected, float] = {}
 
     async def receive(self, progress: Progress, keep: Callable[[bytes], Awaitable[None]]) -> None:
-        """Give the rest of the data to `keep`. Raises its errors, and Unavailable."""
+        """Receive the data from `progress.offset` on, and pass each piece to `keep`. Raises its errors, and
+        Unavailable.
+        """
 
         async def drain(pieces: AsyncGenerator[bytes]) -> None:
             async with aclosing(pieces):
@@ -75,12 +83,13 @@ class Receiver:
                 await drain(self.from_siblings(progress))
             await drain(_counted(progress, siblings.follow(progress)))
         if not progress.is_complete:
-            self._link.in_order(_there(progress.expected), is_new=not progress.has_begun)  # no wait only to fail then
+            # Raises at once if all sources are unreachable, instead of after waiting in the queue.
+            self._link.in_order(_there(progress.expected), is_new=not progress.has_begun)
             async with self._far.place(PROJECT.get()):
                 await drain(self.from_zones(progress))
 
     def distrust(self, expected: Expected) -> None:
-        """Other data came than the image has: the next transfers skip the siblings, and begin with another copy."""
+        """React to data with a wrong digest: for a while, skip the other gateways' caches, and prefer another copy."""
         now = time.monotonic()
         link = self._link
         link.distrust(expected.uuid, link.in_order(_there(expected), is_new=False)[0])
@@ -91,7 +100,9 @@ class Receiver:
         return None if self._doubted.get(expected, 0) > time.monotonic() else self.siblings
 
     async def from_siblings(self, progress: Progress) -> AsyncGenerator[bytes]:
-        """As much as complete files in the caches of the other gateways give. It works while the zone is cut off."""
+        """Yield as much of the remaining data as the other gateways' cached files provide. This works during a
+        partition.
+        """
         expected = progress.expected
         for copy in expected.copies:
             while (siblings := self._trusted(expected)) is not None and not progress.is_complete:
@@ -107,8 +118,11 @@ class Receiver:
                     break
 
     async def from_zones(self, progress: Progress, *, needs_all: bool = True) -> AsyncGenerator[bytes]:
-        """The rest of the data. The image of a server builds on the chunks that this zone has; for other images, and
-        for a client that wants only a part, the lists would seldom save what they cost. Raises DataUnavailable."""
+        """Yield the remaining data from other zones. Raises DataUnavailable.
+
+        For a server's image, chunks that this zone already stores are not transferred. For other images, and without
+        `needs_all`, the chunk lists would rarely save as much as they cost.
+        """
         expected = progress.expected
         own = self._own
         image = self._find(progress.expected.uuid)

@@ -1,4 +1,4 @@
-"""Data on their way into the cache: the unfinished file, and the fetch from which clients read meanwhile.
+"""Writes fetched data to a partial file in the cache, from which clients can read while the fetch runs.
 
 An unfinished file is named `UUID.FINGERPRINT.SYNCED`. It is renamed after each sync, so even after a power failure its
 first SYNCED bytes are those that were received, and the next fetch continues there.
@@ -22,14 +22,14 @@ from zonegw.stores.sparse import write_sparse
 
 logger = logging.getLogger(__name__)
 
-# At most so much crosses the link a second time after a crash.
+# The file is synced after this many bytes, so no more than this is transferred again after a crash.
 SYNC_BYTES = 16 << 20
 _PART_NAME = re.compile(r"([0-9a-f-]{36})\.([0-9a-f]{32})\.(0|[1-9][0-9]*)")
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """An unfinished file."""
+    """The partial file of an unfinished fetch into the cache. Its first `synced` bytes are durable."""
 
     directory: Path
     uuid: str
@@ -42,7 +42,10 @@ class Part:
 
 
 def found_parts(directory: Path) -> dict[str, Part]:
-    """At start: what earlier fetches have left, by image. All other files are deleted."""
+    """Return the partial files that earlier fetches have left, by image UUID, and delete all other files.
+
+    Call this only at startup.
+    """
     parts: dict[str, Part] = {}
     for path in directory.iterdir():
         name = _PART_NAME.fullmatch(path.name)
@@ -61,9 +64,10 @@ def remove(path: Path) -> None:
 
 
 class Fetch:
-    """A running fetch into `part`. `available` bytes may be read; all of them only after they are verified.
+    """A running fetch into the partial file `part`, from which clients can already read.
 
-    `make_room` is called when the first bytes arrive: a zone that is cut off must not evict for data that it can't get.
+    They may read `available` bytes; the end is held back until the whole is verified. `make_room` is called only when
+    the first bytes arrive, so that a partitioned zone doesn't evict files for data that it can't get.
     """
 
     def __init__(self, expected: Expected, part: Part, disk: Disk, pinned: bool, make_room: Callable[[], None]) -> None:
@@ -95,12 +99,14 @@ class Fetch:
         return max(0, min(self.received, self.size - self._disk.limits.data_chunk_bytes)) if self.has_begun else 0
 
     def moved(self) -> None:
-        """Wake the readers, because something changed."""
+        """Wake the waiting readers, because the fetch has progressed or ended."""
         self._moved.set()
         self._moved = asyncio.Event()
 
     async def until_available(self, offset: int) -> None:
-        """Wait until there is something to read at `offset`, or all is verified. Raises what ended the fetch."""
+        """Wait until the byte at `offset` can be read, or all data are verified. Raises the fetch's error if it
+        fails.
+        """
         while self.available <= offset and not self.verified:
             if self.error is not None:
                 raise self.error
@@ -110,7 +116,7 @@ class Fetch:
         await self.until_available(self.size)
 
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The data from `start` up to `end`, while they arrive."""
+        """Yield the bytes from `start` up to `end`, waiting for those that have not arrived yet."""
         if self.error is not None:
             raise self.error
         handle = os.dup(self.file.fileno())
@@ -131,7 +137,9 @@ class Fetch:
         self.moved()
 
     async def finish(self) -> tuple[str, str | None]:
-        """Sync the complete data, and return their sha512 and md5. Raises WrongData."""
+        """Verify and sync the complete data. Return their sha512 and, if it was computed, their md5. Raises
+        WrongData.
+        """
         await self._begin()
         digests = self._check.verified()
         await self._call(self._sync)
@@ -139,12 +147,15 @@ class Fetch:
         return digests
 
     async def suspend(self) -> None:
-        """Keep what has arrived for the next fetch, as far as the disk allows."""
+        """Sync the received bytes, so that the next fetch can resume after them. Disk errors are ignored."""
         with suppress(OSError, DataUnavailable):
             await self._call(self._sync)
 
     def fail(self, error: Exception) -> None:
-        """End the fetch. The error refers to it, so that the space of an open file would stay taken."""
+        """End the fetch with `error`, and close its file.
+
+        The error's traceback refers to the fetch, so without the explicit close the file would keep taking disk space.
+        """
         self.error = error
         self._lane.start(self.file.close, self._disk.limits.file_call_max_s)
         self._lane.end()

@@ -1,4 +1,4 @@
-"""Data for which the cache has no room: they stream past it, from their zone to one client."""
+"""Streams image data that don't fit into the cache directly from another zone to one client."""
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
@@ -15,8 +15,11 @@ from zonegw.stores.disk import File
 
 @dataclass(frozen=True, slots=True)
 class Passing:
-    """`cached` tries the cache again, which may have room when a reader's turn has come. `report` gets the zone, the
-    received bytes, and whether the transfer has failed."""
+    """A download from another zone that bypasses the cache, because the cache can't take the data.
+
+    `cached` tries the cache again, which may have free space once the reader has waited for its turn. `report` is
+    called with the zone, the received bytes, and whether the transfer has failed.
+    """
 
     expected: Expected
     receiver: Receiver
@@ -29,8 +32,10 @@ class Passing:
         return self.expected.size
 
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The data from `start` up to `end`. A read of the whole gets its last piece only if the digest is right.
-        Raises Unavailable."""
+        """Yield the bytes from `start` up to `end`. Raises Unavailable.
+
+        A read of the whole image gets its last piece only if the digest is right.
+        """
         async with self.places.place(PROJECT.get()):
             if (cached := self.cached()) is None:
                 async with aclosing(self._pieces(start, end)) as pieces:

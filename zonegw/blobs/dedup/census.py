@@ -1,4 +1,7 @@
-"""What a full pass knows of a store: its objects, and the live slots. It is on the disk, since it grows."""
+"""The inventory for a full garbage collection pass: a store's objects, and which of their chunks are in use.
+
+It is kept in a temporary SQLite file, because it grows with the store.
+"""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -27,7 +30,7 @@ class Census:
         self._tables.close()
 
     async def take(self, place: Place) -> None:
-        """Add what the place lists."""
+        """List the backend `place`, and add its packs and manifests to the inventory."""
         listed: list[tuple[str, int]] = []
         async with aclosing(place.names()) as names:
             async for name, size, _ in names:
@@ -45,7 +48,7 @@ class Census:
                 self._expect(container)
 
     async def expect(self, container: bytes) -> None:
-        """Add a container that the store may not have listed."""
+        """Add the ID of a pack or manifest to the inventory, even if the store's listing lacked it."""
         await on_disk(self._expect, container)
 
     def _expect(self, container: bytes) -> None:
@@ -53,7 +56,7 @@ class Census:
         self._tables.run(f"INSERT OR IGNORE INTO {table} (id) VALUES (?)", container)
 
     async def mark(self, used: dict[bytes, Slots]) -> None:
-        """These slots are live."""
+        """Record that these chunk slots, given by pack ID, are in use."""
         await on_disk(self._mark, used)
 
     def _mark(self, used: dict[bytes, Slots]) -> None:

@@ -27,7 +27,7 @@ Result = TypeVar("Result")
 _CHUNK_MIN_BYTES = 4 << 10
 _CHUNK_NORMAL_BYTES = 12 << 10
 CHUNK_MAX_BYTES = 64 << 10
-# In place of the digest of a hole.
+# The placeholder digest of a chunk of zeros (a hole).
 ZEROS = bytes(32)
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 _BATCH_BYTES = 1 << 20
@@ -37,14 +37,14 @@ _THREADS = ThreadPoolExecutor(max(2, min(4, (os.cpu_count() or 1) // 2)), "chunk
 
 
 class Damaged(DataUnavailable):
-    """Stored or received bytes are not what was written."""
+    """Stored or received deduplicated data are corrupt or incomplete."""
 
     def __init__(self, cause: str) -> None:
         super().__init__("the image data are damaged", cause=cause)
 
 
 class Entry(NamedTuple):
-    """A chunk without its data."""
+    """The digest and size of a chunk, without its data."""
 
     digest: bytes
     size: int
@@ -69,7 +69,10 @@ _tools = _Tools()
 
 
 async def in_thread(work: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
-    """Do short work beside the event loop. A cancelled caller waits for its end, and can then close what it uses."""
+    """Run short, blocking `work` in a worker thread, and return its result.
+
+    On cancellation it waits for running work to end, so that the caller can safely close what the work uses.
+    """
     call = _THREADS.submit(work, *arguments)
     try:
         return await asyncio.wrap_future(call)
@@ -80,7 +83,10 @@ async def in_thread(work: Callable[[*Arguments], Result], *arguments: *Arguments
 
 
 def chunks_in(data: bytes, start: int, *, is_last: bool) -> Iterator[Chunk]:
-    """The chunks from `start` on. Unless the stream ends here, the last one is left out: it may go on."""
+    """Cut `data` into content-defined chunks from `start` on, and yield them with their digests.
+
+    Unless `is_last`, a final chunk that may continue in later data is left out.
+    """
     view = memoryview(data)
     while start < len(data):
         if data.startswith(_EMPTY, start):  # the cutter finds no boundary in zeros
@@ -96,13 +102,13 @@ def chunks_in(data: bytes, start: int, *, is_last: bool) -> Iterator[Chunk]:
 
 
 class Cutter:
-    """Cuts one stream. The cuts depend only on the data since the cut before, not on how they arrive."""
+    """Cuts one stream into chunks. A boundary depends only on the data since the previous one, not on the batching."""
 
     def __init__(self) -> None:
         self._tail = b""
 
     def take(self, batch: list[bytes]) -> list[Chunk]:
-        """The chunks that these further bytes complete. An empty list ends the stream."""
+        """Add the stream's next bytes, and return the chunks that they complete. An empty `batch` ends the stream."""
         data = b"".join([self._tail, *batch])
         chunks = list(chunks_in(data, 0, is_last=not batch))
         self._tail = data[sum(chunk.size for chunk in chunks) :]
@@ -110,7 +116,7 @@ class Cutter:
 
 
 async def cut(body: AsyncIterator[bytes]) -> AsyncGenerator[list[Chunk]]:
-    """The chunks of a stream, some at a time."""
+    """Cut a stream into content-defined chunks, and yield them in batches."""
     cutter = Cutter()
     async for batch in batches(body, lambda: _BATCH_BYTES):
         if chunks := await in_thread(cutter.take, batch):
@@ -120,13 +126,16 @@ async def cut(body: AsyncIterator[bytes]) -> AsyncGenerator[list[Chunk]]:
 
 
 def compress(data: bytes | memoryview) -> bytes | memoryview:
-    """The payload of a chunk: a zstd frame if that is shorter, else the data."""
+    """Return the stored form of a chunk: a zstd frame if that is shorter, and otherwise the data unchanged."""
     frame = _tools.compressor.compress(data)
     return frame if len(frame) < len(data) else data
 
 
 def expand(digest: bytes, size: int, payload: bytes) -> bytes:
-    """The verified data of a chunk that is no hole. Raises Damaged."""
+    """Decompress a chunk's stored payload if needed, verify it, and return its data. Raises Damaged.
+
+    It doesn't handle chunks of zeros, which have no payload.
+    """
     data = payload
     try:
         # The library allocates what the frame announces.
@@ -140,8 +149,10 @@ def expand(digest: bytes, size: int, payload: bytes) -> bytes:
 
 
 def expand_all(digests: Sequence[bytes], sizes: Sequence[int], payloads: Sequence[bytes]) -> list[bytes] | None:
-    """`expand` of many chunks, which gives up the interpreter's lock half as often. None if one is damaged, or this
-    build of the library can't do it."""
+    """Decompress and verify many chunks at once, releasing the GIL half as often as `expand` would.
+
+    Returns None if a chunk is corrupt, or if this build of zstandard lacks batch decompression.
+    """
     data = list(payloads)
     are_frames = list(map(lt, map(len, payloads), sizes))
     if any(are_frames):

@@ -1,6 +1,7 @@
-"""The full pass: compares the zone's database with all objects of a store, and frees what sweeps have left.
+"""Full garbage collection of a deduplicating store: compares all its objects with the zone's database.
 
-It relies on no row to know what is live. Like a sweep, it removes no manifest while it counts.
+It frees what the incremental collection (`sweep`) has left. It finds the chunks in use from the manifests themselves,
+not from database rows. Like a sweep, it removes no manifest while it counts.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
@@ -19,8 +20,11 @@ from zonegw.stores.interface import is_container, is_key
 
 
 class FullPass:
-    """Its methods raise GatewayError and OSError. `pace(count)` waits as long as so many objects may take. With
-    `doubts_listing`, the store is also asked for a manifest of all data that have an owner and no row."""
+    """A full garbage collection of one deduplicating store, which lists all objects and reads all manifests.
+
+    `pace(count)` sleeps to limit the objects per second. Set `doubts_listing` if listings may lag: the store is then
+    probed for a manifest of each key that has an owner but no manifest row. Methods raise GatewayError and OSError.
+    """
 
     def __init__(
         self, store: KeptStore, sweep: Sweep, pace: Callable[[int], Awaitable[None]], *, doubts_listing: bool
@@ -33,7 +37,7 @@ class FullPass:
         self._name = store.name
 
     async def is_needed(self) -> bool:
-        """Whether the store has objects that the database doesn't know. It reads none of them."""
+        """Return whether the store has packs or manifests that the database doesn't know. No object is read."""
         for place in self._store.pack_store.places():
             async with aclosing(place.names()) as names:
                 async for name, _, _ in names:
@@ -65,7 +69,7 @@ class FullPass:
             await self._count(census)
             stored_bytes = await self._mark(census, before.serial)
             await self._sweep.confirm()
-            for is_live in (False, True):  # a full store needs the room of the dead packs for rewriting
+            for is_live in (False, True):  # delete dead packs first: a full store needs their space for rewriting
                 async for page in census.packs():
                     chosen = (pack for pack in page if bool(pack.live) == is_live)
                     stored_bytes += await self._tend([one for one in chosen if not self._is_young(one, before.serial)])
@@ -78,7 +82,10 @@ class FullPass:
         return manifests.usage(self._database.read()).get(self._name) or manifests.Usage()
 
     def _is_young(self, container: Counted, serial: int) -> bool:
-        """Whether its upload had not finished when the pass began. Rows go only with their manifests."""
+        """Return whether the upload that wrote this pack or manifest was unfinished when the pass started at `serial`.
+
+        The upload's row is reliable for this, because it is deleted only with its manifest.
+        """
         row = manifests.get(self._database.read(), layout.upload_of(container.id).hex())
         return row is not None and (row.size is None or row.serial > serial)
 
@@ -96,7 +103,10 @@ class FullPass:
                 await census.expect(bytes.fromhex(pack))
 
     async def _mark(self, census: Census, serial: int) -> int:
-        """Returns the size of the manifests."""
+        """Read all manifests, mark their chunks as used in `census`, and restore missing database rows.
+
+        Return the total size of this store's manifests that were complete when the pass started.
+        """
         stored_bytes = 0
         self._sweep.unreadable.clear()
         async for page in census.manifests():
@@ -116,8 +126,11 @@ class FullPass:
         return stored_bytes
 
     async def _tend(self, packs: list[Counted]) -> int:
-        """Of live packs only those that are marked or odd: sweeps have looked at the others whenever they shrank.
-        Returns the size that the packs of this store had."""
+        """Delete or rewrite these packs as needed, and return the previous total size of those that this store wrote.
+
+        A pack in use is examined only if it is marked for collection, or isn't listed exactly once. Incremental
+        collection has examined the others whenever they lost chunks.
+        """
         rows = self._database.read()
         name = self._name
         known = [pack for pack in packs if self._is_known(rows, pack.id)]
@@ -137,7 +150,7 @@ class FullPass:
         return size
 
     async def _prune(self) -> None:
-        """Delete rows of `users` that no manifest needs."""
+        """Delete the rows of the pack reference index (`ledger.users`) that no manifest needs."""
         database = self._database
         async for found in self._store.keys(users.all_members):
             family, _, key = found.partition(".")

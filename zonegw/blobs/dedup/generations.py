@@ -1,4 +1,4 @@
-"""Chooses the generation under which a pack is rewritten, so that a late write never replaces a better one.
+"""Chooses the generation (version number) of a rewritten pack, so that a late write never replaces a better one.
 
 A store may apply a write long after its sender has given up or died. So two writes share a name only if both are
 complete (they have every live chunk), or if both have the same slots. The leader reserves the name before it writes.
@@ -18,8 +18,11 @@ def _key(store: KeptStore, pack: bytes) -> bytes:
 
 
 async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> int:
-    """Return the generation for a write of these slots, or for a COMPLETE one. A repeated write gets the same again.
-    Raises Damaged if only the last generation is left, which takes complete writes only."""
+    """Durably reserve and return the generation (version number) under which to rewrite `pack`.
+
+    `slots` are the chunks to write, or COMPLETE for all that are in use. A retry gets the same generation. Raises
+    Damaged for a partial write if only the last generation is left, which is kept for complete writes.
+    """
     content = f"{slots:x}"
     with store.database.transaction() as txn:
         reserved, reserved_for = txn.row("meta", _key(store, pack)) or (0, content)
@@ -33,7 +36,10 @@ async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> i
 
 
 def release(txn: Txn, store: KeptStore, pack: bytes, stored: int | None) -> None:
-    """End a reservation that the complete generation `stored` supersedes. None: the pack is deleted."""
+    """Delete the pack's reserved generation number if the complete generation `stored` supersedes it.
+
+    Pass None if the pack was deleted.
+    """
     row = txn.row("meta", _key(store, pack))
     if row is not None and (stored is None or row[0] <= stored):
         txn.delete("meta", _key(store, pack))

@@ -1,4 +1,4 @@
-"""A deduplicating store as its leader sees it. Sweeps, full passes and the repair of damage work on that."""
+"""The leader's view of a deduplicating store, which garbage collection and repair work on."""
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -17,7 +17,10 @@ _ROWS_AT_ONCE = 128
 
 
 class Read(NamedTuple):
-    """A manifest, with the slots that it refers to. It has no `description` if it is missing, or `is_damaged`."""
+    """The result of reading a manifest. `used` has the chunk slots that it refers to, by pack.
+
+    `description` is None if the manifest is missing or corrupt; `is_damaged` is set if it is corrupt.
+    """
 
     key: str
     description: Description | None
@@ -27,7 +30,10 @@ class Read(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeptStore:
-    """The store `name` of `zone`. Use it as a `writer` of the `database`. Temporary files go to `directory`."""
+    """A deduplicating store together with the zone's database, as the leader's garbage collection and repair need them.
+
+    Use it only within `database.writer`. Temporary files go to `directory`.
+    """
 
     database: Store
     pack_store: PackStore
@@ -36,11 +42,15 @@ class KeptStore:
     name: str
 
     def has_written(self, description: Description) -> bool:
-        """Two zones, or two stores of one, may use the same bucket."""
+        """Return whether this zone's store wrote the described pack or manifest. Other stores may use the same
+        bucket.
+        """
         return (description.zone, description.store) == (self.zone, self.name)
 
     async def keys(self, scan: Callable[[Txn, str], Iterator[str]]) -> AsyncGenerator[str]:
-        """All results of a scan that goes on after a key, without holding up the event loop."""
+        """Yield all keys of the database scan `scan(txn, after)`, reading in batches so as not to block the event
+        loop.
+        """
         after = ""
         while keys := list(islice(scan(self.database.read(), after), _ROWS_AT_ONCE)):
             for key in keys:
@@ -49,7 +59,7 @@ class KeptStore:
             await self.database.pause()
 
     def marked(self, marks: Marks) -> AsyncGenerator[str]:
-        """Their IDs in hexadecimal digits."""
+        """Yield the hexadecimal IDs of this store's packs and manifests that are in the set `marks`."""
         return self.keys(lambda txn, after: map(bytes.hex, marks.of(txn, self.name, bytes.fromhex(after))))
 
     async def mark(self, containers: Iterable[bytes], *, add: Marks | None = None, remove: Marks | None = None) -> None:
@@ -63,7 +73,7 @@ class KeptStore:
             await self.database.pause()
 
     async def manifests(self, keys: Iterable[str]) -> AsyncGenerator[Read]:
-        """Reads several at once. Raises DataUnavailable."""
+        """Read the manifests with these keys, several at a time, and yield the results. Raises DataUnavailable."""
         for some in in_groups(keys):
             for found in await together(map(self.manifest, some)):
                 yield found

@@ -1,4 +1,4 @@
-"""The chunks that one new image can refer to: those of its parents, and those that it has brought itself."""
+"""An index of the chunks that one new image can reuse: those of earlier images (its *parents*), and its own."""
 
 import logging
 from bisect import bisect_right
@@ -21,16 +21,16 @@ from zonegw.errors import DataUnavailable
 
 logger = logging.getLogger(__name__)
 
-# Parents are read as the image arrives, up to twice its position and this: no client waits for a large parent.
+# Parents are indexed as the image arrives, up to twice its position plus this, so no client waits for a large parent.
 _AHEAD_BYTES = 2 << 30
-# Packs whose slots in the table are remembered, since parents share most of theirs.
+# For this many packs, remember which slots are already indexed, since parents share most of their packs.
 _REMEMBERED_MAX = 2048
-# Relatives that one image tries to make its parents. Each costs the reading of its indexes.
+# The most related images that one image tries to add as parents. Each costs the reading of its indexes.
 _ADOPTIONS_MAX = 8
 _NUMBER_BYTES = 2
 # The rows of a span fit into one page of the table.
 _SPAN_SLOTS = 96
-# So much of a digest leads to a span, which has all of it.
+# The table is keyed by this many bytes of a digest. The span that it points to has the whole digest.
 _PREFIX_BYTES = 8
 _PLACES = ", ".join(f"({slot * ROW.size + 1})" for slot in range(_SPAN_SLOTS))
 _SCHEMA = (
@@ -58,20 +58,28 @@ _CLOSEST = (
 )
 
 Candidates = Iterable[list[tuple[str, bytes]]] | Callable[[list[bytes], Container[str]], tuple[str, str] | None]
-"""For a server, the entries of a series with their samples, some at a time. For a build, `parents.latest_build`."""
+"""A source of images that may share chunks with a new one.
+
+For a server's image, it is batches of `ledger.series` entries with their samples. For other images, it is the lookup
+function `parents.latest_build`.
+"""
 
 
 class Relatives(NamedTuple):
-    """Images that become parents if the new one has their samples. `admit` takes a UUID and a key, and returns
-    whether the new image may build on them from now on."""
+    """Stored images whose chunks a new image may reuse, if it turns out to contain some of their sampled digests.
+
+    `admit(uuid, key)` returns whether the new image may use that image's chunks from now on.
+    """
 
     candidates: Candidates
     admit: Callable[[str, str], Awaitable[bool]]
 
 
 class Known:
-    """For one task at a time. What can't be read of a parent is unknown. Packs that `trust` doesn't cover are read
-    before an image is built on them."""
+    """An on-disk index of the stored chunks that one new image can reuse. Only one task may use it at a time.
+
+    Unreadable parts of earlier images are left out. Packs that `trust` doesn't cover are verified before their reuse.
+    """
 
     def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None, trust: Trust | None) -> None:
         self._pack_store = pack_store
@@ -79,14 +87,14 @@ class Known:
         self._relatives = relatives
         self._trust = trust
         self._next_pages: dict[Manifest, int] = {}
-        # The position at which each became a parent.
+        # The position in the new image at which each manifest became a parent.
         self._since: dict[Manifest, int] = {}
         self._trusted: set[Manifest] = set()
         # The keys of the parents, and of the relatives that were refused.
         self._tried: set[str] = set()
         self._relatives_count = self._adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
-        # Of the packs that are not trusted: the slots that can be read; None until that is known.
+        # For each pack that is not trusted, the slots that can be read; None until the pack is verified.
         self._readable: dict[bytes, Slots | None] = {}
         self._position = self._spans = self._searchable = 0
 
@@ -111,7 +119,9 @@ class Known:
                 await on_disk(self._note_samples, entries)
 
     def _note_samples(self, entries: list[tuple[str, bytes]]) -> None:
-        """Of images with the same sample, the first keeps it."""
+        """Index the sampled digests of these candidate images. A sample that several images share points to the
+        first.
+        """
         records = []
         for entry, samples in entries:
             self._relatives_count += 1
@@ -123,7 +133,10 @@ class Known:
             self._adoptions_left = _ADOPTIONS_MAX
 
     async def _adopt(self, parts: list[Part]) -> bool:
-        """Whether a relative with samples among the new chunks has become a parent."""
+        """Try to add a stored image as a source of chunks, if its samples match new chunks in `parts`.
+
+        Return whether one was added.
+        """
         unknown = [part.digest for part in parts if not isinstance(part, Span)]
         while self._relatives and self._adoptions_left and (relative := await self._closest(self._relatives, unknown)):
             self._adoptions_left -= 1
@@ -149,7 +162,9 @@ class Known:
     # The table.
 
     async def advance(self, size: int) -> None:
-        """So many further bytes of the image will be looked for."""
+        """Advance the position in the new image by `size` bytes, and index the earlier images far enough ahead of
+        it.
+        """
         self._position += size
         for parent in list(self._next_pages):
             ends = parent.description.ends
@@ -181,7 +196,9 @@ class Known:
         await on_disk(self._make_searchable, "IGNORE")
 
     def _list(self, new: list[tuple[bytes, Index, Slots]]) -> None:
-        """The packs' other chunks may be dead, or another project's."""
+        """Add the given slots of each pack to the index. The packs' other chunks may be garbage, or another
+        project's.
+        """
         for pack, index, slots in new:
             for first, end in layout.stretches(slots & index.filled):
                 self._add_spans(pack, first, index.rows_of(first, end - first))
@@ -198,7 +215,11 @@ class Known:
             self._searchable = self._spans
 
     def add(self, pack: bytes, first: int, rows: bytes) -> None:
-        """New chunks, by their rows in the index of a pack. Call it `on_disk`."""
+        """Index the chunks that this image has just added to `pack` from slot `first`, given as rows of the pack's
+        index.
+
+        It blocks, so call it through `on_disk`.
+        """
         self._add_spans(pack, first, rows)
         self._make_searchable("REPLACE")
 
@@ -219,7 +240,10 @@ class Known:
     # Searches.
 
     def parts(self, source: Source) -> list[Part]:
-        """Call it `on_disk`. An image can be built on them only if they `are_final`, or after `settle`."""
+        """Split `source` into runs of stored chunks and new chunks. It blocks, so call it through `on_disk`.
+
+        Write the result to a manifest only if `are_final` is true for it, or after `settle`.
+        """
         return parts_of(source, self._find)
 
     def _unverified(self, parts: list[Part]) -> list[bytes]:
@@ -231,7 +255,10 @@ class Known:
         return not self._adoptions_left and not self._unverified(parts)
 
     async def settle(self, parts: list[Part], source: Callable[[], Source]) -> list[Part]:
-        """The `parts` of the source, after relatives have become parents, and without chunks that are damaged."""
+        """Return the final split of the source into stored and new chunks, starting from the preliminary `parts`.
+
+        The match is repeated whenever a related image is added, or a reused chunk turns out to be corrupt.
+        """
         while await self._adopt(parts) or not await self._are_readable(parts):
             parts = await on_disk(self.parts, source())
         return parts
@@ -245,7 +272,10 @@ class Known:
         )
 
     async def _verify(self, pack: bytes) -> None:
-        """Otherwise damage could pass from one backup to all later ones, and never be found."""
+        """Read the pack, and record which of its chunks are intact.
+
+        Without this, corruption could pass from one backup to all later ones, and never be found.
+        """
         try:
             index = await self._pack_store.verified_index(pack)
             self._readable[pack] = await packs.readable_of(self._pack_store, pack) if index is None else index.filled
@@ -253,7 +283,7 @@ class Known:
             self._readable[pack] = 0
 
     async def has(self, entries: Sequence[Entry]) -> list[bool]:
-        """Which of the image's next chunks are known."""
+        """Return, for each of the image's next chunks, whether it is already stored, and advance past these chunks."""
         await self.advance(sum(entry.size for entry in entries))
         parts = await on_disk(self.parts, Entries(entries))
         while await self._adopt(parts):
@@ -261,7 +291,7 @@ class Known:
         return [isinstance(part, Span) for part in parts for _ in (part.sizes if isinstance(part, Span) else [0])]
 
     async def read(self, entries: Sequence[Entry]) -> list[bytes | None]:
-        """The verified data of chunks; None for those that are unknown, or can't be read now."""
+        """Return the verified data of each chunk, or None for a chunk that is not indexed or can't be read now."""
         parts = await on_disk(self.parts, Entries(entries))
         try:
             stored = await chunks_of(self._pack_store, (part for part in parts if isinstance(part, Span)))
@@ -281,7 +311,7 @@ async def known_from(
     relatives: Relatives | None = None,
     trust: Trust | None = None,
 ) -> AsyncIterator[Known]:
-    """The chunks of the manifests with these keys, in a table in `directory`."""
+    """Yield an index of the chunks of the manifests with the keys `parents`. Its temporary file is in `directory`."""
     tables = Tables(directory, _SCHEMA)
     try:
         known = Known(pack_store, tables, relatives, trust)

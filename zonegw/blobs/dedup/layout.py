@@ -1,6 +1,7 @@
-"""Format 1 of packs and manifests, as docs/design/deduplication.md specifies it.
+"""The binary format (version 1) of packs and manifests, as docs/design/deduplication.md specifies it.
 
-Both are containers: payloads, an index, a trailer. The chunks of a manifest are its pages, which list runs.
+Both are *containers*, which consist of payloads, an index and a trailer. A pack's payloads are chunks of image data. A
+manifest's payloads are *pages*, which list the image's runs of chunks.
 """
 
 import os
@@ -24,18 +25,18 @@ FORMAT = 1
 GENERATIONS = 16
 KEY_BYTES = 16
 _MAGIC = b"zonegwdd"
-# Digest, size, and size of the payload.
+# An index row: the chunk's digest, its size, and the size of its stored payload.
 ROW = struct.Struct("<32sII")
-# Pack, first slot, slots, and bytes of the image.
+# A run in a manifest's page: pack ID, first slot, number of slots, and bytes of the image.
 RUN = struct.Struct("<24sHHI")
-# In place of a pack.
+# The placeholder pack ID of a run of zeros.
 HOLE = bytes(24)
 _COUNTS = struct.Struct("<II")
 TRAILER_BYTES = _COUNTS.size + 32 + len(_MAGIC)
 _INDEX_MAX_BYTES = 64 << 20
 
 Slots = int
-"""A set of slots of one pack, one bit for each."""
+"""A bit set of slots, which are the positions of chunks in one pack."""
 
 
 class Run(NamedTuple):
@@ -48,7 +49,9 @@ class Run(NamedTuple):
 
 
 class Span(NamedTuple):
-    """Chunks in consecutive slots of a pack, or a hole in pieces."""
+    """The digests and sizes of consecutive chunks in a pack, from slot `first`. With the pack ID HOLE, they are
+    zeros.
+    """
 
     pack: bytes
     first: int
@@ -57,7 +60,7 @@ class Span(NamedTuple):
 
     @classmethod
     def of(cls, pack: bytes, first: int, rows: bytes) -> "Span":
-        """From rows of the pack's index."""
+        """Build a span from the packed `rows` of a pack's index, which start at slot `first`."""
         digests, sizes, _ = zip(*ROW.iter_unpack(rows), strict=True) if rows else ((), (), ())
         return cls(pack, first, digests, sizes)
 
@@ -70,7 +73,7 @@ class Span(NamedTuple):
 
 
 class Description(msgspec.Struct, omit_defaults=True):
-    """What a container says about itself. `ends` and what follows are those of manifests."""
+    """The metadata that a pack or manifest stores about itself. The fields from `ends` on apply only to manifests."""
 
     id: str
     zone: str
@@ -94,10 +97,13 @@ class Description(msgspec.Struct, omit_defaults=True):
 
 
 class Index:
-    """The description of a container, and a row for each of its slots."""
+    """The parsed index of a pack or manifest: its metadata, and the digest, size and offset of each chunk."""
 
     def __init__(self, tail: bytes) -> None:
-        """`tail` has the last `tail_bytes` of the container. Raises Damaged, and DataUnavailable for a later format."""
+        """Parse and verify `tail`, which is the index and trailer at the end of a pack or manifest.
+
+        Raises Damaged, or DataUnavailable for an unsupported format version.
+        """
         checked = len(tail) - TRAILER_BYTES + _COUNTS.size
         if blake3(tail[:checked]).digest() != tail[checked : checked + 32]:
             raise Damaged("an index has another digest than recorded")
@@ -113,17 +119,17 @@ class Index:
 
     @cached_property
     def filled(self) -> Slots:
-        """The slots that have a chunk. A pack that is healed in part lacks some that are live."""
+        """The bit set of the slots that hold a chunk's data. A partly repaired pack lacks some that are in use."""
         return sum(1 << slot for slot, (start, end) in enumerate(pairwise(self.offsets)) if start < end)
 
     @cached_property
     def listed(self) -> Slots:
-        """The slots that have a digest."""
+        """The bit set of the slots for which the index lists a chunk's digest, with or without its data."""
         return sum(1 << slot for slot, (_, size, _) in enumerate(ROW.iter_unpack(self.rows)) if size)
 
     @property
     def lost(self) -> Slots:
-        """The slots that have a digest but no chunk."""
+        """The bit set of the slots whose chunk is lost: the index lists its digest, but the pack lacks its data."""
         return self.listed & ~self.filled
 
     def entry(self, slot: int) -> Entry:
@@ -134,12 +140,15 @@ class Index:
         return self.rows[first * ROW.size : (first + count) * ROW.size]
 
     def stored_bytes(self, slot: int) -> int:
-        """0 for a slot without a chunk."""
+        """Return the stored (compressed) size of the chunk in `slot`, or 0 if the slot has no data."""
         return self.offsets[slot + 1] - self.offsets[slot] if slot + 1 < len(self.offsets) else 0
 
 
 def tail_bytes(last: bytes, size: int) -> int:
-    """The size of index and trailer, from the `last` bytes of a container of `size` bytes. Raises Damaged."""
+    """Return the size of index plus trailer, given the `last` bytes of a pack or manifest of `size` bytes.
+
+    Raises Damaged if they hold no valid trailer.
+    """
     if len(last) >= TRAILER_BYTES and last.endswith(_MAGIC):
         length: int = _COUNTS.unpack_from(last, len(last) - TRAILER_BYTES)[0]
         if length <= min(_INDEX_MAX_BYTES, size - TRAILER_BYTES):
@@ -148,7 +157,7 @@ def tail_bytes(last: bytes, size: int) -> int:
 
 
 def tail_of(description: Description, rows: bytes) -> bytes:
-    """Index and trailer."""
+    """Encode the index and trailer that end a pack or manifest."""
     index = zstandard.compress(msgspec.json.encode(description) + b"\n" + rows, 1)
     checked = index + _COUNTS.pack(len(index), FORMAT)
     return checked + blake3(checked).digest() + _MAGIC
@@ -163,7 +172,7 @@ def consecutive(first: int, count: int) -> Slots:
 
 
 def used_by(page: bytes) -> dict[bytes, Slots]:
-    """The slots that a page refers to, by pack."""
+    """Return the chunk slots that a page of a manifest refers to, as a bit set for each pack ID."""
     used: dict[bytes, Slots] = {}
     for pack, first, slots, _ in RUN.iter_unpack(page):
         used[pack] = used.get(pack, 0) | consecutive(first, slots)
@@ -177,7 +186,7 @@ def unite(total: dict[bytes, Slots], used: dict[bytes, Slots]) -> None:
 
 
 def stretches(slots: Slots) -> list[tuple[int, int]]:
-    """The consecutive ones: each first slot, and the slot after each last."""
+    """Return the ranges of consecutive set bits in `slots`, as (first, end) pairs with an exclusive end."""
     return [found.span() for found in re.finditer("1+", f"{slots:b}"[::-1])]
 
 
@@ -185,7 +194,7 @@ def each(slots: Slots) -> list[int]:
     return [slot for slot, bit in enumerate(reversed(f"{slots:b}")) if bit == "1"]
 
 
-# The ID of a manifest is the 16 bytes of its key. That of a pack has those of its upload, and 8 random ones.
+# A manifest's ID is the 16 bytes of its key. A pack's ID is the key of its upload, followed by 8 random bytes.
 
 
 def new_pack(key: str) -> bytes:
@@ -193,7 +202,7 @@ def new_pack(key: str) -> bytes:
 
 
 def upload_of(container: bytes) -> bytes:
-    """The key of the upload that has written it."""
+    """Return the data key, as bytes, of the upload that wrote the pack or manifest with this ID."""
     return container[:KEY_BYTES]
 
 
@@ -202,7 +211,7 @@ def is_pack(container: bytes) -> bool:
 
 
 def names_of(container: bytes) -> list[str]:
-    """The names that the container with this ID can have in its store, the first generation first."""
+    """Return the possible object names for an ID: one for a manifest, and one per generation, in order, for a pack."""
     if is_pack(container):
         return [f"{container.hex()}.{generation:x}.pack" for generation in range(GENERATIONS)]
     return [f"{container.hex()}.manifest"]

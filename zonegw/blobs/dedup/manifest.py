@@ -15,17 +15,17 @@ from zonegw.blobs.dedup.layout import HOLE, Description, Run, Slots, Span
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
 from zonegw.blobs.dedup.samples import BuildSampler
 
-# A download holds two windows. Those of all downloads share a budget, unless each is down to the smallest.
+# A download reads in batches (windows), and holds two. All downloads share a budget, but each gets the minimum.
 _WINDOWS_BYTES = 8 << 20
 _WINDOW_MIN_BYTES = 96 << 10
 _WINDOW_MAX_BYTES = 4 << 20
-# One request reads so many pages: 16 GiB of an image, in at most 2 MiB.
+# One request reads this many pages: 16 GiB of an image, in at most 2 MiB.
 _PAGES_AT_ONCE = 64
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 
 
 class Gap(NamedTuple):
-    """Bytes of an image that are lost with this object, or with a part of it."""
+    """A byte range of an image that is lost, because the pack or manifest `container` is corrupt or missing."""
 
     start: int
     end: int
@@ -33,7 +33,7 @@ class Gap(NamedTuple):
 
 
 class _Placed(NamedTuple):
-    """Chunks that begin at `offset`. What they have from `start` up to `end` is wanted."""
+    """A span of chunks at `offset` in an image, of which a read needs the image's bytes from `start` up to `end`."""
 
     offset: int
     span: Span
@@ -42,7 +42,7 @@ class _Placed(NamedTuple):
 
 
 class Manifest:
-    """Its methods raise Damaged, and DataUnavailable."""
+    """Reads one deduplicated image through its manifest. Methods raise Damaged and DataUnavailable."""
 
     def __init__(self, pack_store: PackStore, description: Description) -> None:
         self._pack_store = pack_store
@@ -52,7 +52,7 @@ class Manifest:
 
     @classmethod
     async def open(cls, pack_store: PackStore, key: str) -> "Manifest | None":
-        """None if there is none, or only a damaged one."""
+        """Open the manifest with this key. Return None if it is missing, or its index is corrupt."""
         index = await pack_store.index(bytes.fromhex(key), is_fresh=True)
         return None if index is None else cls(pack_store, index.description)
 
@@ -63,7 +63,7 @@ class Manifest:
         return b"".join(map(found.__getitem__, numbers))
 
     async def used(self) -> AsyncGenerator[dict[bytes, Slots]]:
-        """The slots by pack, of some pages at a time."""
+        """Yield the chunk slots that the image uses, by pack ID, for one batch of manifest pages at a time."""
         for numbers in in_groups(range(len(self.description.ends)), _PAGES_AT_ONCE):
             yield await in_thread(layout.used_by, await self.pages(*numbers))
 
@@ -74,17 +74,22 @@ class Manifest:
         return total
 
     async def has_packs(self) -> bool:
-        """Whether all that it refers to are there."""
+        """Return whether every pack that the manifest refers to has a readable index, possibly from the index cache."""
         return all([await self._pack_store.index(pack) is not None for pack in await self.all_used()])
 
     async def has_a_pack(self) -> bool:
-        """Whether one of its packs, chosen at random, is there now. A missing one is reported as damage."""
+        """Spot-check the image: return whether one of its packs, chosen at random, exists now.
+
+        A missing pack is reported as corruption. Returns True if the sampled part of the image has only zeros.
+        """
         pages = len(self.description.ends)
         used = await in_thread(layout.used_by, await self.pages(random.randrange(pages))) if pages else {}
         return not used or await self._pack_store.index(random.choice(list(used)), is_fresh=True) is not None
 
     async def _runs(self, number: int, gaps: list[Gap] | None) -> tuple[list[Run], list[int]]:
-        """Those of a page; the offset of each, and of their end."""
+        """Return the runs of chunks in manifest page `number`, and their offsets in the image, followed by the end
+        offset.
+        """
         ends = self.description.ends
         start = ends[number - 1] if number else 0
         try:
@@ -97,7 +102,7 @@ class Manifest:
     async def _span(self, run: Run, offset: int, gaps: list[Gap] | None) -> Span:
         if run.pack != HOLE:
             span = _span_in(index := await self._pack_store.index(run.pack), run)
-            if span is None and index is not None:  # of a generation that was healed in part
+            if span is None and index is not None:  # the index may be that of a partly repaired generation
                 slots = layout.consecutive(run.first, run.slots)
                 span = _span_in(await self._pack_store.index_with(run.pack, slots), run)
             if span is not None:
@@ -110,7 +115,7 @@ class Manifest:
     async def _windows(
         self, wanted: Iterable[tuple[int, int]], gaps: list[Gap] | None = None
     ) -> AsyncGenerator[list[_Placed]]:
-        """The chunks that overlap the ascending ranges, as many at a time as a download may hold."""
+        """Yield the chunks that overlap the ascending byte ranges, in batches that fit a download's memory budget."""
         window = list[_Placed]()
         room = _WINDOW_MIN_BYTES
         runs = list[Run]()
@@ -141,13 +146,13 @@ class Manifest:
             yield window
 
     async def entries(self, start: int = 0, end: int | None = None) -> AsyncGenerator[list[Entry]]:
-        """The chunks that overlap the range, some at a time. Only indexes are read."""
+        """Yield the digests and sizes of the chunks that overlap the byte range, in batches. No chunk data are read."""
         async with aclosing(self._windows([(start, self.size if end is None else end)])) as windows:
             async for window in windows:
                 yield [entry for _, span, _, _ in window for entry in map(Entry, span.digests, span.sizes)]
 
     async def build_samples(self) -> bytes:
-        """The samples of the image as a build. Only indexes are read."""
+        """Return the sampled digests by which later builds of this image can find it. No chunk data are read."""
         sampler = BuildSampler(self.description)
         async with aclosing(self._windows([(0, self.size)])) as windows:
             async for window in windows:
@@ -156,14 +161,16 @@ class Manifest:
         return sampler.samples()
 
     def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The bytes from `start` up to `end`."""
+        """Stream the image's bytes from `start` up to `end`."""
         return self.ranges([(start, end)], chunk_bytes)
 
     async def ranges(
         self, wanted: Sequence[tuple[int, int]], chunk_bytes: int, gaps: list[Gap] | None = None
     ) -> AsyncGenerator[bytes]:
-        """The bytes of ascending ranges, one after the other. The next window is read while one is sent. With a list of
-        `gaps`, what is lost is added to it and read as zeros."""
+        """Yield the bytes of the ascending ranges in `wanted`, one range after the other, reading one batch ahead.
+
+        If a list `gaps` is passed, lost data are recorded in it and returned as zeros, instead of raising Damaged.
+        """
         loading: list[asyncio.Task[deque[bytes]]] = []
         self._pack_store.readers += 1
         try:
@@ -206,7 +213,7 @@ def _span_in(index: layout.Index | None, run: Run) -> Span | None:
 
 
 def _first(chunks: deque[bytes], size: int) -> bytes:
-    """Take one chunk, and as many more as fit into `size` bytes."""
+    """Remove the first chunk from `chunks`, and as many more as fit into `size` bytes, and return them joined."""
     taken = [chunks.popleft()]
     while chunks and (size := size - len(taken[-1])) >= len(chunks[0]):
         taken.append(chunks.popleft())
@@ -214,7 +221,7 @@ def _first(chunks: deque[bytes], size: int) -> bytes:
 
 
 async def chunks_of(pack_store: PackStore, spans: Iterable[Span]) -> dict[bytes, dict[int, bytes]]:
-    """`PackStore.chunks` of several packs at once."""
+    """Read the chunks of these spans concurrently. Return the intact ones by pack ID and slot."""
     wanted: dict[bytes, list[int]] = {}
     for span in spans:
         if span.pack != HOLE:

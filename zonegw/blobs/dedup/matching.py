@@ -16,26 +16,29 @@ from blake3 import blake3
 from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Entry, chunks_in
 from zonegw.blobs.dedup.layout import Span
 
-# Chunks that are looked up with one query, where nothing is known.
+# The most chunks that one query looks up, in regions without matches.
 _AT_ONCE_MAX = 128
 _NO_DATA = memoryview(b"")
 
 Part = Span | Chunk
-"""Of an image: stored chunks; or a new chunk, or a hole."""
+"""A part of a new image: either a span of chunks that are already stored, or a single new or all-zero chunk."""
 Find = Callable[[set[bytes]], dict[bytes, Span]]
-"""The stored chunks with these digests, each with some that follow it in its pack."""
+"""A function that looks up digests. For each stored chunk it returns a span that starts with that chunk."""
 
 
 class Source(Protocol):
     def take(self, most: int, /) -> list[Chunk]:
-        """The next chunks; none at the end."""
+        """Consume and return up to `most` next chunks of the image; an empty list at the end."""
 
     def skip(self, expected: Span, /) -> int:
-        """Pass over the next chunks as long as they are those of the span; returns their number."""
+        """Consume the next chunks as long as they equal those of `expected`, and return how many did."""
 
 
 class Bytes:
-    """Data of an image. The last chunk is left over, unless the image ends with them."""
+    """A source of chunks that cuts them from a buffer of image data.
+
+    Unless `is_last`, the final chunk is left unconsumed, because it may continue in the next buffer.
+    """
 
     def __init__(self, data: bytes, *, is_last: bool) -> None:
         self._data = data
@@ -57,7 +60,7 @@ class Bytes:
 
 
 class Entries:
-    """A list of an image's chunks. Its new chunks have no data."""
+    """A source of chunks that takes them from a list of digests and sizes. The chunks that it returns have no data."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
         self._entries = entries
@@ -76,11 +79,15 @@ class Entries:
 
 
 def _same(found: Iterable[object], expected: Iterable[object], most: int) -> int:
-    """How many are equal from the beginning. It takes none after the first difference."""
+    """Return the length of the common prefix of two iterables, or `most` if no item differs.
+
+    No item after the first difference is consumed.
+    """
     return next(compress(count(), map(ne, found, expected)), most)
 
 
 def parts_of(source: Source, find: Find) -> list[Part]:
+    """Split `source` into spans of stored chunks, which `find` looks up, and new chunks."""
     parts: list[Part] = []
     at_once = 1
     while chunks := source.take(at_once):

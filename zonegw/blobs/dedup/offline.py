@@ -1,4 +1,4 @@
-"""Reads deduplicated images from their store alone, and changes nothing there."""
+"""Reads deduplicated images directly from their store, without a gateway's database and without changing the store."""
 
 import asyncio
 import hashlib
@@ -19,8 +19,10 @@ _AT_ONCE = 64
 
 
 class Directory:
-    """The directory of a data store, or one into which a bucket was copied, as a `Place`. A `FilesystemStore` would
-    clear away the unfinished uploads of a running gateway."""
+    """Read-only access to the packs and manifests in a data store's directory, or in a local copy of a bucket.
+
+    Opening a `FilesystemStore` instead would delete the unfinished uploads of a running gateway.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -52,7 +54,10 @@ class Directory:
 
 
 async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
-    """By key; None for a damaged one. Checkpoints are left out. Raises DataUnavailable."""
+    """Return the store's manifests by key, with None for a corrupt one. Raises DataUnavailable.
+
+    The checkpoints of unfinished copies are left out.
+    """
     keys = set()
     for place in pack_store.places():
         async for name, _, _ in place.names():
@@ -65,8 +70,10 @@ async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
 
 
 async def what_is_left(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[bytes]:
-    """The image's data, with zeros in place of what is lost; that is added to `gaps`. Raises Damaged after the last
-    piece, if data without gaps have another sha512."""
+    """Yield the image's data with zeros in place of lost ranges, and append these ranges to `gaps`.
+
+    Raises Damaged after the last piece if nothing was lost, but the sha512 is wrong.
+    """
     digest = hashlib.sha512()
     async with aclosing(manifest.ranges([(0, manifest.size)], MIB, gaps)) as pieces:
         async for piece in pieces:

@@ -20,23 +20,26 @@ from zonegw.stores.interface import DataStore
 
 Result = TypeVar("Result")
 
-# Of the stores that can deduplicate.
+# The kinds of stores that can deduplicate.
 KINDS = ("file", "s3", "swift")
-# Has most indexes, so that one request opens a container.
+# Most indexes fit into this many bytes at the end of a container, so that one request opens it.
 _TAIL_BYTES = 80 << 10
-# Indexes in memory, for each store: those of some hundred downloads.
+# The size of each store's index cache: enough for a few hundred downloads.
 _KEPT_MAX_BYTES = 24 << 20
-# Reading so much in vain costs less than a further request.
+# Reading this many unneeded bytes costs less than another request.
 _GAP_MAX_BYTES = 128 << 10
 _READ_MAX_BYTES = 2 << 20
-# For each store: reads, and whole containers that are written or verified.
+# Concurrency limits for each store: reads, and whole containers that are written or verified.
 _READS_MAX = 16
 _WHOLE_MAX = 8
 _SUSPECTS_MAX = 4096
 
 
 class Place(Protocol):
-    """Where copies are: a data store, or its directory at one gateway of a group. See `DataStore`."""
+    """A backend that holds packs and manifests: a data store, or its directory at one gateway of a group.
+
+    The methods are those of `DataStore`.
+    """
 
     async def size(self, name: str, /) -> int | None: ...
 
@@ -54,7 +57,7 @@ Write = Callable[[str, AsyncIterator[bytes], int], Awaitable[object]]
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A container at one place. Its methods raise NotFound if it is gone, and DataUnavailable."""
+    """One copy of a pack or manifest in one backend. Methods raise NotFound if it is gone, and DataUnavailable."""
 
     place: Place
     name: str
@@ -75,7 +78,7 @@ class Copy:
         return b"".join([piece async for piece in self.pieces(start, end)])
 
     async def index(self) -> Index:
-        """Raises Damaged."""
+        """Read and return this copy's index. Raises Damaged if it is corrupt, or belongs to another object."""
         last = await self.read(max(0, self.size - _TAIL_BYTES), self.size)
         length = layout.tail_bytes(last, self.size)
         tail = last[-length:] if length <= len(last) else await self.read(self.size - length, self.size)
@@ -88,7 +91,7 @@ class Copy:
         return await self.verified_index() is not None
 
     async def verified_index(self) -> Index | None:
-        """Reads every byte. None if one is damaged."""
+        """Read and verify the whole copy. Return its index, or None if the copy is corrupt."""
         digest = blake3()
         try:
             index = await self.index()
@@ -101,11 +104,14 @@ class Copy:
 
 
 class PackStore:
-    """`places()` has this gateway's first. `write` makes an object durable at as many of them as the store requires.
-    Methods raise DataUnavailable if a place that may have the data doesn't answer.
+    """Reads and writes the packs and manifests of one data store, using any intact copy, and caches their indexes.
 
-    `suspects` are the IDs of containers that were found damaged or missing, until they are reported to the leader.
-    They stay `doubted` until they are found intact."""
+    `places()` returns the backends that hold copies, this gateway's first. `write` makes an object durable in as many
+    of them as the store requires. Methods raise DataUnavailable if a backend that may have the data doesn't respond.
+
+    The IDs of corrupt or missing objects stay in `suspects` until they are reported to the leader, and in `doubted`
+    until they are verified as intact.
+    """
 
     def __init__(self, places: Callable[[], Sequence[Place]], write: Write) -> None:
         self.places = places
@@ -114,7 +120,7 @@ class PackStore:
         self.doubted: set[bytes] = set()
         # Whether the zone's database has been compared with the store's objects. Until then it may be an older copy.
         self.is_accounted = False
-        # Transfers under way. They share budgets of memory.
+        # The numbers of running transfers, which share memory budgets.
         self.readers = self.writers = 0
         self._kept: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
         self._kept_bytes = 0
@@ -123,12 +129,12 @@ class PackStore:
 
     @classmethod
     def at(cls, *places: Place) -> "PackStore":
-        """One that writes to the first place only."""
+        """Create a pack store that reads from all these backends, but writes only to the first."""
         return cls(lambda: places, places[0].write)
 
     @classmethod
     def of(cls, store: DataStore) -> "PackStore | None":
-        """None for a store whose images are always whole."""
+        """Create a pack store for `store`, or return None if that kind of store can't deduplicate."""
         return cls.at(cast("Place", store)) if store.kind in KINDS else None
 
     async def write(self, name: str, body: AsyncIterator[bytes], size: int) -> None:
@@ -148,7 +154,7 @@ class PackStore:
         self.doubted.add(container)
 
     async def copies(self, container: bytes) -> list[Copy]:
-        """All, of any generation."""
+        """Return all copies of the pack or manifest with this ID, in every backend and of every generation."""
         found: list[Copy] = []
 
         async def note(copy: Copy) -> None:
@@ -158,8 +164,11 @@ class PackStore:
         return found
 
     async def _search(self, container: bytes, use: Callable[[Copy], Awaitable[Result | None]]) -> Result | None:
-        """The first result that a copy gives. The next generation of a pack is written before the last is deleted, but
-        perhaps at a place that the search has passed: so it is repeated."""
+        """Call `use` on the copies of a pack or manifest, and return the first result that is not None.
+
+        A failed search for a pack is repeated once. A rewrite stores the new generation before it deletes the old, but
+        perhaps in a backend that the search has already passed.
+        """
         found = await self._search_once(container, use)
         if found is None and layout.is_pack(container) and (found := await self._search_once(container, use)) is None:
             self.suspect(container)
@@ -185,14 +194,17 @@ class PackStore:
         return None
 
     async def index(self, container: bytes, *, is_fresh: bool = False) -> Index | None:
-        """None if no copy has an intact one. Unless it `is_fresh`, the container may be gone."""
+        """Return the index of a pack or manifest, or None if no copy has an intact one.
+
+        Unless `is_fresh`, the index may come from the cache, and the object may be gone.
+        """
         if is_fresh or container not in self._kept:
             return await self._search(container, self._open)
         self._kept.move_to_end(container)
         return self._kept[container][1]
 
     async def index_with(self, pack: bytes, slots: Slots) -> Index | None:
-        """A fresh one that lists a chunk in each of these slots, if a copy has such an index."""
+        """Read and return an index of `pack` that lists a chunk in each of these slots; None if no copy has one."""
 
         async def complete(copy: Copy) -> Index | None:
             return None if slots & ~(index := await self._open(copy)).listed else index
@@ -214,7 +226,7 @@ class PackStore:
             self._kept_bytes -= _memory_bytes(kept[1])
 
     async def verified_index(self, container: bytes) -> Index | None:
-        """That of some copy of which every byte is as it was written."""
+        """Verify copies of a pack or manifest until one is fully intact, and return its index; None if none is."""
 
         async def verify(copy: Copy) -> Index:
             async with self._whole:
@@ -227,7 +239,7 @@ class PackStore:
         return found
 
     async def chunks(self, container: bytes, slots: Iterable[int]) -> dict[int, bytes]:
-        """The verified data in these slots, without those that no copy has intact."""
+        """Return the verified data in these slots of a pack or manifest. Slots that no copy has intact are left out."""
         wanted = set(slots)
         found = dict[int, bytes]()
 
@@ -251,7 +263,7 @@ class PackStore:
 
 
 async def together(work: Iterable[Awaitable[Result]]) -> list[Result]:
-    """Like `asyncio.gather`, but nothing goes on after an error is raised."""
+    """Run `work` concurrently, and return the results. Unlike `asyncio.gather`, raise only after all have ended."""
     results = []
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
@@ -261,7 +273,7 @@ async def together(work: Iterable[Awaitable[Result]]) -> list[Result]:
 
 
 def in_groups(items: Iterable[Result], count: int = _WHOLE_MAX) -> Iterator[list[Result]]:
-    """As many at a time as are worked on `together`."""
+    """Iterate over `items` in lists of up to `count`, such as for concurrent processing with `together`."""
     rest = iter(items)
     return iter(lambda: list(islice(rest, count)), [])
 
@@ -271,7 +283,7 @@ def _memory_bytes(index: Index) -> int:
 
 
 def _spans(index: Index, slots: list[int]) -> list[list[int]]:
-    """The slots that have chunks, in groups that one request reads."""
+    """Group the sorted `slots` so that one range request can read each group. Slots without data are left out."""
     spans: list[list[int]] = []
     start = end = 0
     for slot in filter(index.stored_bytes, slots):

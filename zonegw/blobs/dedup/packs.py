@@ -1,4 +1,4 @@
-"""What is done with a single container: deleting and rewriting a pack, and repair from other copies."""
+"""Maintenance of single packs and manifests: deletion, compaction, and repair from other copies."""
 
 import logging
 from collections.abc import AsyncGenerator, Mapping
@@ -17,19 +17,22 @@ from zonegw.errors import NotFound
 
 logger = logging.getLogger(__name__)
 
-# The dead part from which a pack is rewritten. It is larger for late generations, so that they last until under a
-# hundredth of the pack is left.
+# A pack is rewritten once this fraction of it is dead. The fraction is larger for late generations, so that the
+# generations last until under 1 % of the pack is left.
 _DEAD_PART = 1 / 6
 _LATE_DEAD_PART = 1 / 2
 _SLOTS_AT_ONCE = 128
-# Counts that have so many leading bits in common differ by less than a sixteenth.
+# Counts that share this many leading bits differ by less than a sixteenth.
 _LEADING_BITS = 5
 # From this feature level on, a lost slot keeps its digest. Earlier releases would take it for a stored chunk.
 _LOST_SLOTS_LEVEL = 6
 
 
 class Counted(NamedTuple):
-    """A container, and the slots that are live. `sizes` are by name, if a listing has shown them."""
+    """A pack or manifest, with the bit set `live` of its chunks that are in use.
+
+    `sizes` has the size of each of its objects by name, if a listing has provided them.
+    """
 
     id: bytes
     sizes: dict[str, int]
@@ -37,7 +40,10 @@ class Counted(NamedTuple):
 
 
 def has_shrunk(before: Slots, after: Slots) -> bool:
-    """Whether a pack is worth a look. Many small losses add up to one that is."""
+    """Return whether a pack's count of used chunks has dropped enough to check it for compaction.
+
+    The thresholds are fixed, so many small losses eventually cross one.
+    """
     dropped = max(0, before.bit_count().bit_length() - _LEADING_BITS)
     return before.bit_count() >> dropped != after.bit_count() >> dropped
 
@@ -53,8 +59,11 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
 
 
 async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
-    """Delete a pack without live chunks, and rewrite one that is wasteful or damaged. Returns by how many bytes that
-    has changed the store. Raises Damaged if a live chunk can't be read, StorageFull, DataUnavailable."""
+    """Delete the pack if none of its chunks is in use, or rewrite it if it wastes much space or is corrupt.
+
+    Return the change of the store's size in bytes. Raises Damaged if a used chunk can't be read, StorageFull,
+    DataUnavailable.
+    """
     pack_store = store.pack_store
     size = 0
     kept = None
@@ -93,7 +102,7 @@ def _entries(index: Index, slots: Slots = -1) -> dict[int, Entry]:
 
 
 async def entries_of(pack_store: PackStore, pack: bytes) -> dict[int, Entry]:
-    """The chunks that the index of any copy lists."""
+    """Return the digest and size of the pack's chunks by slot, merged from the readable indexes of all its copies."""
     found: dict[int, Entry] = {}
     for copy in await pack_store.copies(pack):
         try:
@@ -109,15 +118,17 @@ async def _readable(pack_store: PackStore, pack: bytes, slots: list[int]) -> Asy
 
 
 async def readable_of(pack_store: PackStore, pack: bytes) -> Slots:
-    """The slots that some copy has intact."""
+    """Return the bit set of the pack's chunks that are intact in at least one copy."""
     slots = sorted(await entries_of(pack_store, pack))
     return sum([1 << slot async for found in _readable(pack_store, pack, slots) for slot in found])
 
 
 async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[int, bytes], lacked: Slots) -> int:
-    """Write a further generation with the readable chunks, and the data of lost ones. Images need the `lacked` slots.
-    The damaged generation stays until no image needs what it lists. Returns by how many bytes that has changed the
-    store. Raises as `tend` does."""
+    """Repair a pack by writing a new generation with its `readable` chunks and the recovered data in `brought`.
+
+    `lacked` are the lost slots that images need. The corrupt generation stays until no image needs what it lists.
+    Return the change of the store's size in bytes. Raises Damaged, StorageFull, DataUnavailable.
+    """
     pack_store = store.pack_store
     names = layout.names_of(pack)
     if not (sizes := await _sizes(pack_store, pack)):
@@ -140,7 +151,10 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
 async def _fill(
     pack_store: PackStore, draft: Draft, rows: dict[int, Entry], slots: Slots, brought: Mapping[int, bytes]
 ) -> None:
-    """Add the chunks of these slots, each in the slot that it had. Further `rows` are listed without their data."""
+    """Copy the chunks in `slots` into `draft` at their old positions, from `brought` or else from the stored pack.
+
+    The other entries of `rows` are listed in the index without their data.
+    """
 
     def add(some: list[int], found: dict[int, bytes]) -> None:
         for slot in some:
@@ -161,7 +175,10 @@ async def _write(store: KeptStore, draft: Draft, generation: int) -> int:
 
 
 async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
-    """Replace damaged copies by intact ones. Returns how many there were, and whether none is left, nor a lost slot."""
+    """Overwrite the corrupt copies of a pack or manifest with an intact copy, where one exists.
+
+    Return the number of corrupt copies found, and whether all were replaced and no chunk is lost.
+    """
     copies = [(copy, await copy.verified_index()) for copy in await pack_store.copies(container)]
     intact = {copy.name: copy for copy, index in copies if index is not None}
     for copy, index in copies:

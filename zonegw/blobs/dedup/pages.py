@@ -1,4 +1,4 @@
-"""The pages of a new manifest, and the digest of its list of chunks."""
+"""Builds the content of a new manifest: the pages that list the image's chunks, and the digest of that list."""
 
 from blake3 import blake3
 
@@ -12,7 +12,10 @@ _RUN_BYTES = 64 << 20
 
 
 class Pages:
-    """Takes the chunks of an image in their order. The pages stay in memory until `draft.flush`."""
+    """Builds a manifest's pages from the image's chunks, which must be added in order.
+
+    The pages stay in memory until `draft.flush`.
+    """
 
     def __init__(self, draft: Draft) -> None:
         self.draft = draft
@@ -58,7 +61,9 @@ class Pages:
             self.ends.append(self._end)
 
     def end(self) -> str:
-        """Returns `chunks_blake3`, which doesn't depend on where the chunks are stored."""
+        """Finish the last page, and return the digest of the chunk list, which doesn't depend on where chunks are
+        stored.
+        """
         self.end_run(True)
         self._end_hole()
         return self._digest.hexdigest()

@@ -1,4 +1,4 @@
-"""Parents: the stored images in which the chunks of a new one are looked for.
+"""Chooses the *parents* of a new image: the stored images whose chunks it may reuse.
 
 They are the project's own, or can be downloaded by every project. So neither the time nor the cost of an upload reveals
 anything about the data of another project. Each volume counts as a server of its own (`server_disks.lineage`).
@@ -18,20 +18,23 @@ from zonegw.database.store import Txn
 from zonegw.records import Image, TrashRow
 from zonegw.stores.interface import is_key
 
-# Two of a server, since the last may be of another kind: a snapshot between backups, or another disk format.
+# How many parents to choose. Two of the same server, since its latest image may be of another kind: a snapshot between
+# backups, or another disk format.
 _OF_SERVER = 2
 _OF_PROJECT = 3
-# Of a series. Some of its images may be unfinished, or another project's by now.
+# The most entries of a series to examine. Some of its images may be unfinished, or another project's by now.
 _SEARCHED_MAX = 32
 # A week's backups of a thousand servers. Their samples take up to 20 MiB of a temporary table.
 _RELATIVES_MAX = 8192
 _RELATIVES_AT_ONCE = 128
-# Of the builds with one sample. The latest may be deactivated, or have lost its data.
+# The most builds to examine for each sample. The latest may be deactivated, or have lost its data.
 _OF_SAMPLE = 4
 
 
 def entries_of(manifest: Description) -> list[str]:
-    """Its entries in the series of its project and of its server."""
+    """Return the manifest's entries for the index `ledger.series`: one for its project, and one for its server if
+    any.
+    """
     if manifest.owner is None:
         return []
     names = {series.name(manifest.store, manifest.owner, server) for server in (None, manifest.server)}
@@ -39,13 +42,19 @@ def entries_of(manifest: Description) -> list[str]:
 
 
 def is_unsampled_build(txn: Txn, store: str, key: str) -> bool:
-    """Whether the manifest is only in its project's series. A sampled build has at least the sample for its name."""
+    """Return whether the manifest is of a build (an image without a server) whose sampled digests are not indexed yet.
+
+    Such a manifest has only its project's index entry; an indexed build has at least one more, for its name.
+    """
     row = manifests.get(txn, key)
     return row is not None and len(row.entries) == 1 and manifests.is_written(txn, store, key)
 
 
 def index_build(txn: Txn, store: str, key: str, of_build: bytes) -> None:
-    """Add an unsampled build to the series of its samples. Its row lists the entries, so any release removes them."""
+    """Index a build (an image without a server) under the sampled digests `of_build`, unless it is already indexed.
+
+    The manifest's row lists the new entries, so that any release removes them with it.
+    """
     if is_unsampled_build(txn, store, key) and (row := manifests.get(txn, key)):
         entries = [series.with_sample(sample, row.entries[0]) for sample in samples.split(of_build)]
         series.add(txn, entries)
@@ -53,19 +62,27 @@ def index_build(txn: Txn, store: str, key: str, of_build: bytes) -> None:
 
 
 def family_of(manifest: Description) -> str:
-    """See `ledger.users`."""
+    """Return the ID of the manifest's family: the backups of one server, or the copies of one image
+    (`ledger.users`).
+    """
     return series.name(manifest.store, manifest.owner, manifest.server or manifest.image)
 
 
 def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> list[str]:
-    """The keys of the server's nearest images in the store, and of its base image if it was rebuilt since; else of its
-    base image and the project's nearest. A build also has the nearest build that was stored under its name, and an
-    interrupted copy has its checkpoint."""
+    """Return the keys of the manifests in `store` whose chunks the new `image` should try to reuse.
+
+    These are its server's images that are nearest in time, plus its base image if the server was rebuilt since. Without
+    such images, they are its base image and the project's nearest images. An image without a server also gets the
+    nearest one with the same name, and an interrupted copy gets its checkpoint.
+    """
     owner = image.get("owner")
     properties = image.get("properties") or {}
 
     def nearest(count: int, in_series: str) -> list[tuple[str, str]]:
-        """Images with lost data don't count: some of their chunks may be left, or none."""
+        """Return (UUID, key) of the `count` usable images in a series that are nearest in time to the new image.
+
+        Images with lost data are included but not counted, because they may have no chunks left.
+        """
         chosen = []
         for found in islice(series.around(read, in_series, image["created_at"]), _SEARCHED_MAX):
             if may_build_on(read, zone, store, owner, *found):
@@ -99,8 +116,10 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
 def relatives_of(
     rows: Callable[[], Txn], store: str, owner: str | None, server: str
 ) -> Iterator[list[tuple[str, bytes]]]:
-    """For the first image of a server: the project's latest entries with their samples, some at a time. The server may
-    have been restored from one of them."""
+    """Yield batches of the project's latest stored images, as index entries with their sampled digests.
+
+    Yields nothing if the server already has a stored image. A new server may have been restored from one of them.
+    """
     if series.latest(rows(), series.name(store, owner, server), None, 1):
         return
     before = None
@@ -114,7 +133,10 @@ def relatives_of(
 def latest_build(
     rows: Callable[[], Txn], zone: str, store: str, owner: str | None, digests: Iterable[bytes], tried: Container[str]
 ) -> tuple[str, str] | None:
-    """UUID and key of the project's latest build that has a sample among these chunks, except for the `tried` keys."""
+    """Return the UUID and key of the project's latest build that has a sampled digest among `digests`, or None.
+
+    The keys in `tried` are skipped.
+    """
     read = rows()
     of_project = series.name(store, owner, None)
     by_creation = {
@@ -129,7 +151,7 @@ def latest_build(
 
 
 def may_build_on(read: Txn, zone: str, store: str, project: str | None, uuid: str, key: str) -> bool:
-    """Whether an image of the project may have the one of this entry as a parent."""
+    """Return whether a new image of `project` may reuse the chunks of the stored image with this UUID and key."""
     return key in _stored(read, zone, store, project, owners.owner(read, key) or uuid)
 
 
@@ -147,8 +169,10 @@ def _stored(read: Txn, zone: str, store: str, project: str | None, uuid: str) ->
 
 
 def _usable(read: Txn, uuid: str, project: str | None) -> Image | None:
-    """The image, if the project may build on it. Its own count while their data are kept after a delete: rotation may
-    delete a backup before the next one is copied."""
+    """Return the image `uuid` if `project` may reuse its chunks; otherwise None.
+
+    The project's own images in the trash count too, because rotation may delete a backup before the next is copied.
+    """
     image = Catalogue().get(read, uuid)
     if image is None:
         trashed: TrashRow | None = read.row("graves", key_of(uuid))

@@ -1,6 +1,6 @@
-"""Damage in one store, at the zone's leader: withholds the images that lack chunks, and brings the chunks back.
+"""Repairs a deduplicating store at the zone's leader: marks images that lack chunks as corrupt, and recovers chunks.
 
-It deletes nothing, so it needs no exact count of the live chunks, and runs beside the sweeps.
+It deletes nothing, so it needs no exact count of the chunks in use, and runs concurrently with garbage collection.
 """
 
 import logging
@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Damage:
-    """What an examination of a container has found. It `is_sound` if no damaged copy is left."""
+    """The result of examining a suspect pack or manifest. `is_sound` means that no corrupt copy is left."""
 
     is_sound: bool
     readable: Slots
@@ -32,8 +32,11 @@ class _Damage:
 
 
 class Repair:
-    """For one term of a leader. It counts the `damaged_copies` that it finds, and the images that it has `withheld`
-    and `released`. Set `is_stale` to have all damage examined again."""
+    """Repairs the corrupt packs and manifests of one store, during one leader's term.
+
+    It counts the corrupt copies that it finds (`damaged_copies`), the images that it marks corrupt (`withheld`), and
+    those that it clears again (`released`). Set `is_stale` to have all corruption examined again.
+    """
 
     def __init__(self, store: KeptStore) -> None:
         self._store = store
@@ -50,7 +53,9 @@ class Repair:
         self._searched: set[str] = set()
 
     async def run(self) -> None:
-        """Deal with what is known as damaged now. Raises GatewayError and OSError."""
+        """Run one round of repair for the packs and manifests that are marked corrupt. Raises GatewayError and
+        OSError.
+        """
         await self._examine([bytes.fromhex(one) async for one in self._store.marked(DAMAGED)])
         families = {family for one in self._damage for family in self._families(one)}
         keys = {key for family in families for key in manifests.members(self._database.read(), family)}
@@ -68,7 +73,7 @@ class Repair:
             await self._heal(family)
 
     def has_news(self) -> bool:
-        """Whether damage was reported that is not examined yet."""
+        """Return whether reported corruption is waiting to be examined, or examined again."""
         return self.is_stale or not self._damage.keys() >= set(DAMAGED.of(self._database.read(), self._name))
 
     def _families(self, container: bytes) -> Iterable[str]:
@@ -96,12 +101,18 @@ class Repair:
         return _Damage(is_sound, readable, time.monotonic() + self._database.limits.lost_data_check_s)
 
     def _is_withheld(self, key: str) -> bool:
-        """Data with a wrong sha512 lack no chunk, and are not released here."""
+        """Return whether the manifest is marked corrupt because chunks are unreadable.
+
+        Data with a wrong sha512 don't count: they lack no chunk, so this class must not clear their mark.
+        """
         rows = self._database.read()
         return manifests.is_written(rows, self._name, key) and owners.is_unreadable(rows, key)
 
     def _judge(self, key: str, cause: bytes | None) -> None:
-        """Withhold an image that lacks chunks, so that it is fetched as lost data; release one that is whole again."""
+        """Mark an image's data as corrupt if it lacks chunks of the object `cause`, so that they are fetched again.
+
+        If `cause` is None, clear such a mark.
+        """
         rows = self._database.read()
         if not (image := owners.owner(rows, key)) or not manifests.is_written(rows, self._name, key):
             return
@@ -118,7 +129,10 @@ class Repair:
             logger.warning("image %s is whole again in store %s", image, self._name)
 
     async def _hand_over(self) -> None:
-        """A sweep rewrites or deletes the damaged packs that no image misses anything of."""
+        """Finish with the corrupt objects from which no image lacks a chunk.
+
+        Repaired objects lose their mark. Other packs are queued for garbage collection, which rewrites or deletes them.
+        """
         lacked = {container for lacks in self._lacks.values() for container in lacks}
         for container, damage in self._damage.items():
             if container in lacked or damage.is_handed_over:
@@ -135,7 +149,10 @@ class Repair:
             await self._database.pause()
 
     async def _heal(self, family: str) -> None:
-        """A backup doesn't build on lost chunks. So the latest one has them again, if the server still does."""
+        """Recover the lost chunks of a server's backups from its latest backup.
+
+        A new backup never refers to lost chunks, so it stores them again if the server still has these data.
+        """
         members = manifests.members(self._database.read(), family)
         pack_store = self._store.pack_store
         latest = max(members, key=lambda key: members[key].serial, default="")
@@ -170,7 +187,11 @@ class Repair:
     async def _find(
         self, key: str, wanted: dict[bytes, list[tuple[bytes, int]]]
     ) -> dict[bytes, dict[int, tuple[bytes, list[int]]]]:
-        """For each wanted pack and slot, a pack of this manifest and the slot in it that has the same digest."""
+        """Search the manifest `key` for replacements of lost chunks. `wanted` maps each digest to its lost (pack,
+        slot)s.
+
+        Return, by lost pack and slot, the pack and slot that have a chunk with the same digest.
+        """
         found: dict[bytes, dict[int, tuple[bytes, list[int]]]] = defaultdict(dict)
         used = (await self._store.manifest(key)).used
         for some in in_groups(used):

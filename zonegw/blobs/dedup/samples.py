@@ -1,4 +1,4 @@
-"""Samples: a few digests of a stored image, by which a new one recognises it.
+"""Chooses *samples*: a few chunk digests of a stored image, by which a new image with similar content finds it.
 
 Nova does not say which backup a server was restored from, so only the data can. An image's chunks have come with
 several uploads: its base, other servers, its own earlier days. Those of each upload are sampled densely at first, and
@@ -17,7 +17,7 @@ from zonegw.blobs.dedup.chunks import ZEROS
 from zonegw.blobs.dedup.layout import Description, Span, upload_of
 
 SAMPLE_BYTES = 6
-# Where there are more, those stay that stand for the most chunks.
+# Beyond this number, the samples that represent the most chunks are kept.
 _SAMPLES_MAX = 128
 _GAP_MIN_CHUNKS = 4
 _GAP_DIVISOR = 8
@@ -29,7 +29,7 @@ _DATES_AND_PUNCTUATION = re.compile(r"(\d{4}[-._]\d\d[-._]\d\d|\d{6,})[-._:\d]*|
 
 
 class Sampler:
-    """Takes the chunks of an image in their order."""
+    """Chooses a few chunk digests by which later uploads can recognize a server's image. Add the chunks in order."""
 
     def __init__(self) -> None:
         # By upload: its chunks so far, and the number of the next one to take.
@@ -47,7 +47,7 @@ class Sampler:
                 heapq.heappop(self._taken)
 
     def uploads(self) -> list[bytes]:
-        """The keys of those whose chunks the image has."""
+        """Return the keys of the uploads that wrote the packs which the image uses."""
         return list(self._counts)
 
     def samples(self) -> bytes:
@@ -55,8 +55,11 @@ class Sampler:
 
 
 class BuildSampler:
-    """Takes the chunks of a build in their order. It samples all chunks, and separately the chunks that the build has
-    added to the store, which distinguish it from earlier builds."""
+    """Chooses the chunk digests by which later builds of an image can find this build. Add the chunks in order.
+
+    It samples all chunks, and separately the chunks that the build has added to the store, which distinguish it from
+    earlier builds.
+    """
 
     def __init__(self, manifest: Description) -> None:
         self._upload = bytes.fromhex(manifest.id)
@@ -78,12 +81,15 @@ class BuildSampler:
 
 
 def eligible(digests: Iterable[bytes]) -> list[bytes]:
-    """The samples that builds with these chunks may have."""
+    """Return the prefixes of those `digests` that can be samples of a build, which is about one in eight."""
     return [digest[:SAMPLE_BYTES] for digest in digests if digest[0] < _ELIGIBLE_BELOW and digest != ZEROS]
 
 
 def of_name(name: str) -> bytes:
-    """The sample for a build's name. "Debian 12 (20260101)" and "debian-12" have the same."""
+    """Return a short hash of an image's name that ignores case, dates and punctuation, for use as a sample.
+
+    "Debian 12 (20260101)" and "debian-12" have the same hash.
+    """
     return blake2b(_DATES_AND_PUNCTUATION.sub("", name.lower()).encode(), digest_size=SAMPLE_BYTES).digest()
 
 

@@ -1,4 +1,4 @@
-"""What grows with an image or a store is kept in files without names, which end with their process."""
+"""Temporary files for data that grow with an image or a store. They are unnamed, and vanish with the process."""
 
 import errno
 import os
@@ -24,7 +24,7 @@ _PIECE_BYTES = 1 << 20
 
 
 async def on_disk(work: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
-    """`in_thread` for work on these files. Raises StorageFull, DataUnavailable."""
+    """Run blocking `work` on temporary files in a thread. Disk errors become StorageFull or DataUnavailable."""
     try:
         return await in_thread(work, *arguments)
     except (OSError, sqlite3.OperationalError) as error:
@@ -34,7 +34,7 @@ async def on_disk(work: Callable[[*Arguments], Result], *arguments: *Arguments) 
 
 
 class Tables:
-    """An SQLite database for one thread at a time. It is made when it is first used."""
+    """A temporary SQLite database, created on first use. Only one thread may use it at a time."""
 
     def __init__(self, directory: Path, schema: str) -> None:
         self._directory = directory
@@ -61,7 +61,7 @@ class Tables:
 
 
 class Draft:
-    """A container that is being filled."""
+    """A pack or manifest under construction, buffered in memory or in a temporary file until `store` writes it."""
 
     def __init__(self, directory: Path, container: bytes) -> None:
         self.id = container
@@ -69,19 +69,22 @@ class Draft:
         self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=str(directory))  # noqa: SIM115
         self._rows = bytearray()
         self._payloads: list[bytes | memoryview] = []
-        # What follows the file's content.
+        # Data in memory that follow the content of the file.
         self._held: deque[bytes] = deque()
         self._digest = blake3()
 
     def add(self, digest: bytes, size: int, payload: bytes | memoryview) -> None:
-        """Fill the next slot. Its payload is in memory until `flush`."""
+        """Append a chunk in the next slot. Its payload stays in memory until `flush`."""
         self._payloads.append(payload)
         self._rows += layout.ROW.pack(digest, size, len(payload))
         self.slots += 1
         self.size += len(payload)
 
     def flush(self, *, in_memory: bool = False) -> None:
-        """Call it `on_disk`."""
+        """Hash the added payloads and, unless `in_memory`, write them to the temporary file.
+
+        It blocks, so call it through `on_disk`.
+        """
         if payloads := b"".join(self._payloads):
             self._held.append(payloads)
             self._digest.update(payloads)
@@ -93,14 +96,14 @@ class Draft:
         return bytes(self._rows[len(self._rows) - count * layout.ROW.size :])
 
     def copy_to(self, other: "Draft") -> None:
-        """Give an empty draft the same slots. Call it `on_disk`."""
+        """Copy this draft's chunks into the empty draft `other`. It blocks, so call it through `on_disk`."""
         self.flush()
         self._file.seek(0)
         shutil.copyfileobj(self._file, other._file)
         other.slots, other.size, other._rows, other._digest = self.slots, self.size, self._rows[:], self._digest.copy()
 
     async def store(self, pack_store: PackStore, description: layout.Description, generation: int = 0) -> int:
-        """Make it durable; returns its size."""
+        """Append index and trailer, write the object durably to the store, and return its size."""
         await on_disk(self._complete, description)
         await pack_store.write(layout.names_of(self.id)[generation], self._body(), self.size)
         return self.size
@@ -121,5 +124,5 @@ class Draft:
             yield self._held.popleft()
 
     def close(self) -> None:
-        with suppress(OSError):  # of writing what is no longer needed
+        with suppress(OSError):  # closing flushes data that are no longer needed
             self._file.close()

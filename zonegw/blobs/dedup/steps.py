@@ -1,4 +1,4 @@
-"""What gateways ask their leader about deduplicated data."""
+"""The steps that gateways send to their leader for deduplicated data, and the leader's handlers for them."""
 
 from collections.abc import Mapping
 from typing import ClassVar
@@ -19,7 +19,10 @@ from zonegw.records import UploadRow
 
 
 class Plan(msgspec.Struct):
-    """The manifests of the `parents` stay as long as the arrival can finish."""
+    """The leader's instructions for a deduplicated upload: its manifest's metadata, and whose chunks it may reuse.
+
+    The manifests with the keys `parents` are kept as long as the upload can finish.
+    """
 
     description: Description
     parents: list[str]
@@ -28,7 +31,10 @@ class Plan(msgspec.Struct):
 
 
 class BeginManifest(Step[Plan | None]):
-    """An arrival is about to write packs. None: its data must be stored whole."""
+    """A step that registers a deduplicated upload before its first pack is written.
+
+    The result is None if the data must be stored as one object instead.
+    """
 
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
 
@@ -37,7 +43,10 @@ class BeginManifest(Step[Plan | None]):
 
 
 class AddParent(Step[bool]):
-    """An arrival has met samples of the image with this UUID and key. True: it is one of its parents now."""
+    """A step by which a running upload asks to reuse the chunks of the stored image `uuid`, under `key`.
+
+    The result is True if it may.
+    """
 
     ticket: Ticket
     store: str
@@ -46,7 +55,10 @@ class AddParent(Step[bool]):
 
 
 async def add_parent(ask: Ask, ticket: Ticket, store: str, uuid: str, key: str) -> bool:
-    """The upload goes on without the parent if there is no leader, or one of an earlier release."""
+    """Ask the leader to let a running upload reuse the chunks of another image, and return whether it may.
+
+    Returns False if there is no leader, or one of an earlier release; the upload then continues without that image.
+    """
     try:
         return await ask(AddParent(ticket, store, uuid, key))
     except GatewayError:
@@ -54,7 +66,10 @@ async def add_parent(ask: Ask, ticket: Ticket, store: str, uuid: str, key: str) 
 
 
 class FinishManifest(Step[None]):
-    """`uploads` are the keys of those whose packs it uses. Without them, a sweep reads the manifest."""
+    """A step that records that an upload's manifest is durable.
+
+    `uploads` are the keys of the uploads whose packs it uses. If None, garbage collection reads them from the manifest.
+    """
 
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
 
@@ -69,7 +84,7 @@ class FinishManifest(Step[None]):
 
 
 class NoteCheckpoint(Step[None]):
-    """A copy has written a manifest of its beginning under this `key`."""
+    """A step that records a checkpoint of an unfinished copy: a manifest, under `key`, of the data stored so far."""
 
     ticket: Ticket
     store: str
@@ -79,13 +94,13 @@ class NoteCheckpoint(Step[None]):
 
 
 class IsAccounted(Step[bool]):
-    """The leader's `PackStore.is_accounted`."""
+    """A step that asks whether the leader has verified that its database knows all packs and manifests of `store`."""
 
     store: str
 
 
 class NoteSuspects(Step[None]):
-    """Packs or manifests with these IDs were found damaged or missing."""
+    """A step that reports the IDs of corrupt or missing packs and manifests to the leader."""
 
     store: str
     containers: list[bytes]

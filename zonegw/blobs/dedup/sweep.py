@@ -1,4 +1,4 @@
-"""Sweeps of one store, at the zone's leader: they remove deleted manifests, and free what no other one refers to.
+"""Incremental garbage collection (*sweeps*) of a deduplicating store: removes deleted manifests and unused chunks.
 
 An upload refers only to its own packs and to chunks of its parents, whose manifests stay while it runs. Only sweeps
 remove manifests, and never while they count the live chunks. So a chunk to which no manifest refers is dead for ever,
@@ -32,9 +32,11 @@ _FAMILIES_MAX = 16
 
 
 class Sweep:
-    """For one term of a leader. Its methods raise GatewayError and OSError.
+    """The incremental garbage collection of one deduplicating store, during one leader's term.
 
-    It `is_waiting` if something is left that only running uploads or a partition hold up."""
+    `is_waiting` is set if remaining work is blocked by running uploads or a partition. Methods raise GatewayError and
+    OSError.
+    """
 
     def __init__(self, store: KeptStore) -> None:
         self._store = store
@@ -49,11 +51,14 @@ class Sweep:
 
     @property
     def problem(self) -> str | None:
-        """Why space can't be freed."""
+        """The reason why garbage collection can't free space, or None."""
         return next(iter(self.unreadable.values()), self._no_room)
 
     async def catch_up(self) -> None:
-        """Call it first: a leader of release 0.2.0 has changed rows without marking them."""
+        """Scan the manifest rows for pending work: deleted and unindexed manifests. Call this before the other methods.
+
+        A leader of release 0.2.0 changes rows without queueing that work.
+        """
         async for key in self._store.keys(manifests.keys):
             row = manifests.get(self._database.read(), key) if is_key(key) else None
             if row is not None and row.store == self._name:
@@ -67,7 +72,9 @@ class Sweep:
     # Manifests.
 
     async def spare_last_copies(self, deletions: Deletions) -> None:
-        """Undelete the manifests that are last copies again. Without the registry, those that may be stay."""
+        """Undelete the manifests that have become last copies again. If the registry is unreachable, keep all
+        candidates.
+        """
         while batch := dict(islice(self._undecided.items(), self._database.limits.deletions_batch_max)):
             if (last := await deletions.last_copies(batch)) is None:
                 return
@@ -82,7 +89,9 @@ class Sweep:
         return manifests.pinned(self._database.read()) | self._undecided.keys()
 
     async def remove_deleted(self) -> bool:
-        """Mark the packs in which chunks may die as due, and remove some manifests. Returns whether more may wait."""
+        """Remove a batch of deleted manifests, and queue the packs that lose chunks. Return whether more may be
+        waiting.
+        """
         removals = 0
         pinned = set[str]()
         self.is_waiting = False
@@ -99,7 +108,9 @@ class Sweep:
         return False
 
     async def _remove(self, first: Read) -> None:
-        """With the other deleted ones of its family."""
+        """Remove the deleted manifest `first`, and the other removable deleted manifests of the same server or
+        image.
+        """
         store = self._store
         database = self._database
         family = "" if first.description is None else family_of(first.description)
@@ -124,7 +135,10 @@ class Sweep:
                     users.remove_use(txn, upload, family)
 
     async def _remove_one(self, key: str, *, is_unread: bool) -> None:
-        """Only a listing finds the packs of an upload without a manifest."""
+        """Delete one manifest and its rows, and update the store's totals.
+
+        If the manifest is unreadable or was never finished, find its upload's packs by listing, and queue them.
+        """
         store = self._store
         database = self._database
         listed = dict[str, int]()
@@ -145,7 +159,7 @@ class Sweep:
                 manifests.set_pass(txn, self._name, last._replace(removals=last.removals + 1))
 
     def record(self, read: Read) -> None:
-        """Give a manifest of this store the rows that it lacks."""
+        """Create the missing database rows for a manifest that was read, if this store has written it."""
         if read.description is None or not self._store.has_written(read.description):
             return
         key = read.key
@@ -167,7 +181,10 @@ class Sweep:
                 UNINDEXED.add(txn, self._name, bytes.fromhex(key))
 
     def is_in_the_way(self, read: Read) -> bool:
-        """Whether a manifest can't be read, and may come back: then any chunk may be one of its own."""
+        """Return whether this manifest blocks garbage collection, and update `unreadable` accordingly.
+
+        It does if it can't be read but might be restored, because then any chunk may belong to it.
+        """
         rows = self._database.read()
         key = read.key
         if read.description is not None or not (read.is_damaged or self._is_expected(key)):
@@ -186,7 +203,7 @@ class Sweep:
         return True
 
     def _is_expected(self, key: str) -> bool:
-        """Whether the manifest was written, and is no orphan."""
+        """Return whether the manifest should exist: it was written, and the database still refers to it."""
         read = self._database.read()
         row = manifests.get(read, key)
         if row is None or row.size is None:
@@ -196,7 +213,7 @@ class Sweep:
         return has_row or row.is_deleted or is_checkpoint or any(key.encode() in job for _, job in read.scan("imports"))
 
     async def look_again(self) -> None:
-        """Once no manifest is in the way any more, a full pass frees what has waited for them."""
+        """Reread the manifests that block garbage collection, and request a full pass once none does."""
         if self.unreadable:
             for key in list(self.unreadable):
                 if self.is_in_the_way(await self._store.manifest(key)):
@@ -205,7 +222,7 @@ class Sweep:
                 manifests.want_pass(txn, self._name)
 
     async def _index(self) -> bool:
-        """Bring `users` up to date; returns whether it has all manifests."""
+        """Add the unindexed manifests to the pack reference index. Return False if an unreadable one prevents that."""
         is_complete = True
         async for key in self._store.marked(UNINDEXED):
             row = manifests.get(self._database.read(), key)
@@ -223,7 +240,10 @@ class Sweep:
     # Packs.
 
     async def free_due(self) -> None:
-        """The database must have a row for each manifest in the store (`FullPass.is_needed`)."""
+        """Delete or compact the packs that are queued for garbage collection.
+
+        The database must have a row for each manifest in the store (`FullPass.is_needed`).
+        """
         self._no_room = None
         after = b""
         if await self._index():
@@ -234,7 +254,10 @@ class Sweep:
                 await self.tend(packs.Counted(pack, {}, slots) for pack, slots in live.items())
 
     async def _live(self, due: list[bytes]) -> dict[bytes, Slots]:
-        """The live slots of those packs that can be dealt with now."""
+        """Return the used chunk slots of each pack in `due` that can be collected now.
+
+        The other packs leave the queue, or are deferred to the next full pass.
+        """
         readers: dict[bytes, frozenset[str]] = {}
         for upload, group in groupby(due, layout.upload_of):
             some = list(group)
@@ -258,15 +281,18 @@ class Sweep:
         return live
 
     async def confirm(self) -> None:
-        """This commit shows that no other gateway has led, and removed manifests, while live chunks were counted."""
+        """Commit a write to prove that this gateway is still the leader.
+
+        Then no other leader can have removed manifests while the used chunks were counted.
+        """
         with self._database.transaction() as txn:
             manifests.count(txn, self._name, serial=1)
         await self._database.durable()
 
     async def tend(self, counted: Iterable[packs.Counted]) -> int:
-        """Delete or rewrite these packs, where that pays. Returns by how many bytes that has changed the store."""
+        """Delete or rewrite these packs where that is worthwhile. Return the change of the store's size in bytes."""
         total = 0
-        for some in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # rewriting needs room
+        for some in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # delete first, to free space
             are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in some]
             tending = map(self._database.writer, repeat(partial(packs.tend, self._store)), some, are_damaged)
             results = await asyncio.gather(*tending, return_exceptions=True)

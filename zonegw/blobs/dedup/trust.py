@@ -1,4 +1,4 @@
-"""Which packs a new image builds on without reading them: those that were verified lately, and are not suspect."""
+"""Decides which packs a new image may reuse without reading them: those recently verified and not marked corrupt."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -9,8 +9,11 @@ from zonegw.database.store import Txn
 
 @dataclass(slots=True)
 class Trust:
-    """For one new image in `store`. All packs were verified at `scrubbed_us` or later, and a time after `lately_us`
-    is recent enough. `verified_us` begins as the present, and becomes the oldest time that the image relies on."""
+    """Decides, for one new image in `store`, which stored packs it may reuse without verifying them.
+
+    The scrub has verified all packs at `scrubbed_us` or later. A verification after `lately_us` is recent enough.
+    `verified_us` starts as the current time, and becomes the oldest verification that the image relies on.
+    """
 
     rows: Callable[[], Txn]
     store: str
@@ -19,7 +22,7 @@ class Trust:
     verified_us: int
 
     def covers(self, key: str) -> bool:
-        """Whether all packs of this manifest were verified lately."""
+        """Return whether all packs of this manifest were verified recently. If so, lower `verified_us` to that time."""
         row = manifests.get(self.rows(), key)
         if row is None or (since_us := max(row.verified_us, self.scrubbed_us)) <= self.lately_us:
             return False

@@ -1,4 +1,4 @@
-"""Upkeep of deduplicated data: every gateway reports damage, and the leader repairs and sweeps each store."""
+"""Maintenance of deduplicating stores: every gateway reports corruption; the leader repairs and collects garbage."""
 
 import asyncio
 import logging
@@ -27,25 +27,29 @@ from zonegw.stores.interface import is_container, is_key
 logger = logging.getLogger(__name__)
 
 LOOK_S = 1.0
-# A full pass, or a round of repair, is followed by a rest of so many times as long as it took.
+# After a full pass, or a round of repair, pause for this many times its duration.
 _REST = 4
 _REST_MAX_S = 3600.0
 _RETRY_S = 2.0
 _RETRY_MAX_S = 300.0
-# A full pass comes weekly, and whenever so many manifests have been removed for each one that it must read.
+# A full pass runs weekly, and whenever this many manifests have been removed for each one that it must read.
 _PASS_PERIOD_US = 7 * 86_400_000_000
 _PASS_REMOVALS = 8
-# Manifests that a full pass reads, and packs that it frees.
+# The rate limit for the manifests that a full pass reads, and the packs that it frees.
 _PASS_OBJECTS_PER_S = 200
-# After this time a leader looks once whether a store without the setting has manifests that the database has lost.
-# Swift's lists are taken to lag by no more.
+# After this time a leader checks once whether a store without `deduplicate` has manifests that the database has lost.
+# Swift's listings are assumed to lag by no more than this.
 _DISCOVER_S = 600.0
-# Between searches for builds without samples. Each reads all rows of manifests, and only the first usually finds any.
+# The interval between searches for builds without samples. Each reads all manifest rows, and usually only the first
+# finds any.
 _SAMPLE_PERIOD_S = 3600.0
 
 
 class Upkeep:
-    """`has_rivals()`: whether the zone has gateways with another database, whose uploads are unknown here."""
+    """The background maintenance of deduplicating stores: corruption reports, repair and garbage collection.
+
+    `has_rivals()` returns whether the zone has gateways with a separate database, whose uploads are unknown here.
+    """
 
     def __init__(
         self,
@@ -66,7 +70,7 @@ class Upkeep:
         self._problems: dict[str, str | None] = {}
         # By store, its `chores` when the last complete sweep began.
         self._done: dict[str, int] = {}
-        # The stores whose damage is being examined.
+        # The stores whose corruption is being examined.
         self._examining: set[str] = set()
 
     @property
@@ -85,7 +89,10 @@ class Upkeep:
         }
 
     async def run(self) -> None:
-        """Never returns."""
+        """Report corrupt objects to the leader; at the leader, also repair and garbage-collect each store.
+
+        Runs until cancelled.
+        """
         async with asyncio.TaskGroup() as group:
             for name in self._own.pack_stores:
                 group.create_task(self._lead(name) if self._database.is_writable else self._follow(name))
@@ -107,7 +114,10 @@ class Upkeep:
                     pack_store.suspects.difference_update(found)
 
     async def _follow(self, name: str) -> None:
-        """A gateway that has followed a leader with a complete database has one too, as long as it runs."""
+        """At a follower, poll the leader until it confirms that the database knows all objects of the store.
+
+        The follower's replica is then complete too, for as long as this process runs.
+        """
         pack_store = self._own.pack_stores[name]
         backoff = Backoff(LOOK_S, _RETRY_MAX_S)
         while not pack_store.is_accounted:
@@ -142,7 +152,10 @@ class Upkeep:
                     look_at = float("inf")
 
     async def _repair(self, store: KeptStore, repair: Repair) -> None:
-        """Further damage ends a rest: downloads break off until their images are withheld."""
+        """Run rounds of repair for the store, with pauses between them, until cancelled.
+
+        New corruption ends a pause, because downloads fail midway until their images are marked corrupt.
+        """
         own = self._own
         backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         due_at = 0.0
@@ -194,7 +207,10 @@ class Upkeep:
             due_at = time.monotonic() + self._database.limits.lost_data_check_s
 
     async def _sample(self, store: KeptStore) -> None:
-        """Index the builds that an earlier release has stored, or whose rows a full pass has restored."""
+        """Periodically index the sampled digests of builds that lack them, until cancelled.
+
+        An earlier release has stored these builds, or a full garbage collection pass has restored their rows.
+        """
         await asyncio.sleep(LOOK_S)
         while True:
             async for key in store.keys(manifests.keys):
@@ -218,7 +234,7 @@ class Upkeep:
 
 
 class _Sweeper:
-    """Decides between sweeps and full passes, for one term of a leader."""
+    """Schedules the incremental and the full garbage collection of one store, during one leader's term."""
 
     def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores, deletions: Deletions) -> None:
         self._deletions = deletions
@@ -237,7 +253,7 @@ class _Sweeper:
         return self.sweep.is_waiting or self._is_pass_due()
 
     async def take_turn(self) -> bool:
-        """Returns whether there is more to do at once. Raises GatewayError and OSError."""
+        """Run one round of garbage collection; return whether more work is ready. Raises GatewayError and OSError."""
         store = self._store
         sweep = self.sweep
         if self._is_first:
@@ -268,7 +284,7 @@ class _Sweeper:
         return last.removals > _PASS_REMOVALS * images or abs(self._db.now_us() - last.ended_us) > _PASS_PERIOD_US
 
     async def _full_pass(self) -> None:
-        """One that is asked for meanwhile follows it."""
+        """Run a full garbage collection pass, and record its end, unless another pass was requested meanwhile."""
         database = self._store.database
         name = self._store.name
         self._repair.is_stale = True
@@ -280,7 +296,7 @@ class _Sweeper:
                 manifests.set_pass(txn, name, manifests.Pass(self._db.now_us(), 0))
 
     def _end_checkpoints(self) -> None:
-        """Those of images that are gone, or that no copy has gone on with."""
+        """Delete the checkpoints of unfinished copies that have expired, or whose image no longer exists."""
         database = self._store.database
         name = self._store.name
         for uuid in manifests.with_checkpoints(database.read(), name):

@@ -31,20 +31,23 @@ from zonegw.stores.interface import mint_key
 # One request writes a pack to S3, and its index is small enough for each download to have one.
 PACK_BYTES = 8 << 20
 _PACK_SLOTS = 2048
-# A copy writes a checkpoint whenever it has stored so much.
+# A copy writes a checkpoint whenever it has stored this many more bytes.
 CHECKPOINT_BYTES = 128 << 20
-# What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
+# The budget for data that wait to be hashed, for all uploads to a store. Each upload gets at least the smallest batch.
 _PENDING_BYTES = 16 << 20
 _BATCH_MIN_BYTES = 128 << 10
 _BATCH_MAX_BYTES = 4 << 20
-# So many uploads of a store keep their two packs in memory. With more, all use temporary files.
+# Up to this many uploads to a store keep their two packs in memory. With more, all use temporary files.
 _IN_MEMORY_WRITERS_MAX = 2
-# It is never written, so it takes no memory.
+# A shared buffer of zeros. It is never written, so it takes no memory.
 _EMPTY = bytes(2 * _BATCH_MAX_BYTES)
 
 
 class Written(NamedTuple):
-    """`stored_bytes` is the size of the new objects. `uploads` are the keys of those whose packs the image uses."""
+    """The result of writing a deduplicated image.
+
+    `stored_bytes` is the size of the new objects. `uploads` are the keys of the uploads whose packs the image uses.
+    """
 
     size: int
     md5: str
@@ -55,8 +58,11 @@ class Written(NamedTuple):
 
 
 class Listed(NamedTuple):
-    """An image as another zone lists it. `chunks` gives the next entries from an offset, and `read` the bytes of
-    ranges, as `Pull` does. The digests are taken on trust, if the entries have `chunks_blake3`."""
+    """An image in another zone that is copied by its chunk lists, so that only missing chunks are transferred.
+
+    `chunks(offset)` returns the next list, and `read(ranges)` streams bytes, as in `Pull`. `md5` and `sha512` are
+    trusted without hashing the data, if the digest of the lists equals `chunks_blake3`.
+    """
 
     size: int
     md5: str
@@ -67,12 +73,15 @@ class Listed(NamedTuple):
 
 
 class NotAsListed(Damaged):
-    """The lists have ended early, or they or the received chunks are not those of the image."""
+    """A copy by chunk lists has failed, for example because the lists or received chunks don't match the image."""
 
 
 class Options(NamedTuple):
-    """The disk of the temporary files has `reserve_bytes` for the database. `note_checkpoint` gets the key of a
-    manifest of what is stored so far, and its `Written.uploads`."""
+    """Options for writing a deduplicated image.
+
+    `reserve_bytes` is the database's reserve on the disk of the temporary files. `note_checkpoint` is called with the
+    key of a manifest of the data stored so far, and with the keys of the uploads whose packs it uses.
+    """
 
     reserve_bytes: int = 0
     relatives: Relatives | None = None
@@ -91,9 +100,11 @@ async def write(
     body: AsyncIterator[bytes] | Listed,
     options: Options = _PLAIN,
 ) -> Written:
-    """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
-    Temporary files go to `directory`. What a failure leaves is collected. Raises StorageFull, DataUnavailable,
-    NotAsListed, and errors of `body`."""
+    """Store `body` as a deduplicated image under the key `description.id`, reusing the chunks of `parents`.
+
+    These manifests must be kept until this returns. Temporary files go to `directory`. Garbage collection removes what
+    a failure leaves. Raises StorageFull, DataUnavailable, NotAsListed, and errors of `body`.
+    """
     async with known_from(pack_store, directory, parents, options.relatives, options.trust) as known:
         writer = _Writer(pack_store, directory, description, known, options)
         pack_store.writers += 1
@@ -109,7 +120,7 @@ def _zeros(size: int) -> bytes:
 
 
 async def _sharing_zeros(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Replace empty pieces by views of one buffer, which stays in the CPU's cache until the digests read it."""
+    """Yield `body` with all-zero pieces replaced by views of one buffer, which stays in the CPU cache for hashing."""
     async for piece in body:
         yield _zeros(len(piece)) if _EMPTY.startswith(piece) else piece
 
@@ -161,7 +172,9 @@ class _Writer:
         return min(max(_PENDING_BYTES // 4 // self._pack_store.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
 
     async def _take(self, batch: list[bytes]) -> None:
-        """An empty batch ends the image."""
+        """Deduplicate and append the next batch of data, and store the packs that are full. An empty batch ends the
+        image.
+        """
         if waiting := await on_disk(self._match, batch):
             data, parts = waiting
             parts = await self._known.settle(parts, partial(Bytes, data, is_last=not batch))
@@ -169,13 +182,19 @@ class _Writer:
         await self._send_full()
 
     def _take_zeros(self, size: int) -> None:
-        """Leaves the same tail as cutting would, so the next chunks don't depend on how the data arrive."""
+        """Append `size` zeros as a hole, without running the chunker.
+
+        It leaves the same remainder as the chunker would, so that later chunks don't depend on how the data arrive.
+        """
         size += len(self._tail)
         self._tail = bytes(size % CHUNK_MAX_BYTES)
         self._pages.add_hole(size - len(self._tail))
 
     def _match(self, batch: list[bytes]) -> tuple[bytes, list[Part]] | None:
-        """Append the batch; or return its data and parts, if these must be settled first."""
+        """Match the batch against the stored chunks, append it, and return None.
+
+        If the match must first be finalized by `Known.settle`, append nothing, and return the data and their parts.
+        """
         data = b"".join([self._tail, *batch])
         parts = self._known.parts(Bytes(data, is_last=not batch))
         if not self._known.are_final(parts):
@@ -204,7 +223,7 @@ class _Writer:
         return await self._complete(image.md5, image.sha512)
 
     async def _fetch(self, image: Listed, offset: int, parts: list[Part]) -> None:
-        """Append the parts from this offset on. Each new chunk is fetched once."""
+        """Append `parts`, which start at `offset` in the image, and fetch each new chunk once from the other zone."""
         wanted: list[tuple[int, int]] = []
         first: dict[bytes, int] = {}
         for number, part in enumerate(parts):
@@ -222,7 +241,10 @@ class _Writer:
     def _append_received(
         self, parts: list[Part], done: int, first: dict[bytes, int], batch: list[bytes], new: dict[bytes, Span]
     ) -> int:
-        """Append the parts after those that are `done`, as far as their data have come; returns how many are done."""
+        """Verify the received `batch`, and append the parts from index `done` on, as far as their data have arrived.
+
+        Return the new number of appended parts.
+        """
         ready = list[Part]()
         held = memoryview(b"".join([self._tail, *batch]))
         for number in range(done, len(parts)):
@@ -240,7 +262,10 @@ class _Writer:
     # Packs and manifest.
 
     def _append(self, parts: list[Part], new: dict[bytes, Span]) -> None:
-        """`new` has the chunks that were stored since the parts were looked up."""
+        """Add `parts` to the manifest, and their new chunks to the current pack.
+
+        `new` maps digests to the chunks that were added since the parts were looked up, and is updated.
+        """
         pack_bytes = self._pack_bytes()
         before = {pack.id: pack.slots for pack in self._packs}
         for part in parts:
@@ -268,7 +293,9 @@ class _Writer:
                 self._known.add(pack.id, pack.slots - added, pack.last_rows(added))
 
     def _pack_bytes(self) -> int:
-        """Packs get smaller where their drafts would fill the disk. Raises StorageFull."""
+        """Return the target size of a pack, which is smaller if the temporary disk is low on space. Raises
+        StorageFull.
+        """
         free = free_bytes(self._directory)
         reserve_bytes = self._options.reserve_bytes
         if free < reserve_bytes // 2:
@@ -302,7 +329,7 @@ class _Writer:
             await self._storing
 
     async def _checkpoint(self) -> str:
-        """Write a manifest of the image's beginning; returns its key."""
+        """Store the pending packs and a manifest of the data so far, from which a copy can resume. Return its key."""
         await self._send_all()
         await on_disk(self._pages.end_run, True)
         key = mint_key()

@@ -1,4 +1,4 @@
-"""Bandwidth: one limit, in bytes per second, for all fetches together. Fetches that a client waits for go first."""
+"""Limits the total bandwidth of all fetches from other zones. Fetches that a client waits for have priority."""
 
 import asyncio
 import time
@@ -9,18 +9,21 @@ LOOK_S = 0.05
 
 
 class Unpacked(bytes):
-    """Data that have crossed the link as a compressed `frame`."""
+    """Decompressed image data from another zone, which keep the compressed `frame` in which they arrived."""
 
     frame: bytes
 
 
 def link_bytes(piece: bytes) -> int:
-    """What a received piece has taken of the bandwidth."""
+    """Return the size that a received piece had on the link: its compressed size, if it arrived compressed."""
     return len(piece.frame if isinstance(piece, Unpacked) else piece)
 
 
 class Bandwidth:
-    """Each piece delays the next one by the time that its bytes take at `bytes_per_s`; 0 means no limit."""
+    """A rate limiter for fetches from other zones, with priority for urgent ones. A `bytes_per_s` of 0 means no limit.
+
+    Each piece delays the next by the time that its bytes take at that rate.
+    """
 
     def __init__(
         self,
@@ -36,8 +39,10 @@ class Bandwidth:
         self._urgent = 0
 
     async def take(self, size: int, *, urgent: Callable[[], bool]) -> None:
-        """Wait until `size` bytes may be received. `urgent` is asked again and again, because a client may begin to
-        wait for a fetch that is already running."""
+        """Wait until the rate limit allows `size` more bytes.
+
+        `urgent()` is polled, because a client may start to wait for a fetch that is already running.
+        """
         if not self._rate:
             return None
         while not urgent():

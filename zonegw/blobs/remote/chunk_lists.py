@@ -24,14 +24,14 @@ LIST_BYTES_MAX = 32_768 * _ROW.size
 
 
 class Summary(msgspec.Struct):
-    """What the manifest of an image says about all its data, and all its lists."""
+    """The digests from an image's manifest: the sha512 of its data, and the BLAKE3 of its whole chunk list."""
 
     sha512: str
     chunks_blake3: str
 
 
 async def listed(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-    """The rows of the page that begins at `start`, some at a time."""
+    """Yield the encoded chunk list for about `PAGE_BYTES` of the image from offset `start`, in several pieces."""
     left = PAGE_BYTES
     async with aclosing(_entries(data, start, chunk_bytes)) as batches:
         async for entries in batches:
@@ -55,7 +55,10 @@ async def _entries(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[l
 
 
 def parsed(rows: bytes, rest_bytes: int) -> list[Entry]:
-    """The list of another zone, for a page within the last `rest_bytes` of an image. Raises DataUnavailable."""
+    """Decode and validate a chunk list from another zone, which may cover at most `rest_bytes` of the image.
+
+    Raises DataUnavailable if it is invalid.
+    """
     is_whole = len(rows) <= LIST_BYTES_MAX and not len(rows) % _ROW.size
     entries = list(starmap(Entry, _ROW.iter_unpack(rows))) if is_whole else []
     sizes = [entry.size for entry in entries]

@@ -1,8 +1,8 @@
 """Client of other zones' gateways: reads image data from their zones and uploads data to them.
 
 Both sides authenticate with a gateway certificate of the cluster's CA. Another zone chooses its endpoints and its
-answers, and may be in an attacker's hands. So nothing is sent before the certificate shows a gateway of that zone,
-redirects are not followed, and answers are bounded in size and time and checked before they are used.
+responses, and may be compromised. So nothing is sent before the certificate shows a gateway of that zone, redirects are
+not followed, and responses are bounded in size and time and checked before they are used.
 """
 
 import asyncio
@@ -49,22 +49,22 @@ from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
 T = TypeVar("T")
 
-# Of an answer that is not image data.
+# The size limit of a response that is not image data.
 ANSWER_BYTES_MAX = 65_536
-# The answer to an order grows by a byte each second.
+# The response to an `order` grows by a byte each second.
 _ORDER_BYTES_MAX = 1 << 20
-# Of another zone's words in an error or the log.
+# The most characters of another zone's message that an error or log line quotes.
 _TEXT_CHARS_MAX = 500
 # Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
 STORE_NAMES_MAX = 32
 
 
 class ZoneFails(DataUnavailable):
-    """The zone can't send the data now, and may be able to soon."""
+    """The other zone has returned a server error. A retry may succeed soon."""
 
 
 class ZoneBusy(DataUnavailable):
-    """The zone sends as many streams to this one as it allows."""
+    """The other zone has refused a read, because it already sends this zone as many streams as it allows."""
 
 
 class Interrupted(DataUnavailable):
@@ -72,20 +72,26 @@ class Interrupted(DataUnavailable):
 
 
 class NotThere(DataUnavailable):
-    """The gateway lacks the data, or has an earlier release that lacks the route."""
+    """The other zone lacks the requested data, or runs an earlier release that lacks the route."""
 
 
 class OrderFailed(DataUnavailable):
-    """An upload may still succeed: the zone may not see the image, or may be unable to connect to this one."""
+    """Another zone was asked to fetch an image's data itself, and failed.
+
+    An upload may still succeed: the zone may not see the image, or may be unable to connect to this one.
+    """
 
 
 class _Ready(msgspec.Struct):
-    """Releases with a single store per zone don't name it, here and in `_Taken`."""
+    """Another gateway's response to the readiness probe: its zone, stores and capabilities.
+
+    Releases with a single store per zone send no store name, here and in `_Taken`.
+    """
 
     zone: str
     stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
     takes_frames: bool = False
-    # For these stores; None is the default one.
+    # The stores for which the zone accepts an `order`; None is its default store.
     takes_orders: tuple[str | None, ...] = ()
 
 
@@ -97,7 +103,7 @@ class _Taken(msgspec.Struct):
 
 
 class InterzoneClient:
-    """Connections to other zones' gateways; `endpoints` returns the URLs of a zone."""
+    """The HTTP client that reads image data from other zones, and uploads to them. `endpoints(zone)` returns URLs."""
 
     def __init__(self, endpoints: Callable[[str], list[str]], holder: Holder | None, limits: Limits) -> None:
         self.endpoints = endpoints
@@ -105,12 +111,12 @@ class InterzoneClient:
         self._ssl = holder.client_context() if holder else None
         # One for each zone, so that no zone can take the connections that the others need.
         self._sessions: dict[str, aiohttp.ClientSession] = {}
-        # Uploads wait here, without a deadline. Those of a project at three gateways fit into the other zone's places.
+        # Uploads wait here, without a deadline. One project's uploads from three gateways fit the other zone's limit.
         places = max(1, limits.interzone_streams_max // 4)
         self._uploads: dict[str, FairQueue] = defaultdict(lambda: FairQueue(places, "uploads to another zone"))
-        # To connect, and then to answer.
+        # Time to connect, plus time to respond.
         self._answer_max_s = 2 * limits.fetch_idle_max_s
-        # Store names by zone, from its last answer.
+        # Store names by zone, from its last response.
         self.store_names: dict[str, list[str]] = {}
         self.traffic = Traffic()
         self.pacing = Pacing()
@@ -121,20 +127,28 @@ class InterzoneClient:
         return IdleTimeout(partial(self._paths[zone].extend_deadline, configured_s))
 
     def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
-        """The data of `key` from `offset` on, from the first gateway of the zone that has them. Raises DataUnavailable,
-        and ZoneAway if the last gateway does not answer."""
+        """Stream the data of `key` from `offset` on, from the first gateway of the zone that has them.
+
+        Raises DataUnavailable; ZoneAway if the last gateway times out.
+        """
         return self._read(zone, f"{DATA_PATH}/{key}", offset)
 
     def read_ranges(self, zone: str, key: str, wanted: list[Range]) -> AsyncGenerator[bytes]:
-        """The same for several ranges, one after the other. Raises NotThere if the zone has an earlier release."""
+        """Stream these byte ranges of `key` from the zone, one after the other.
+
+        Raises DataUnavailable; NotThere if the zone lacks the data, or runs a release without this route.
+        """
         return self._read(zone, f"{RANGES_PATH}/{key}", body=msgspec.msgpack.encode(wanted))
 
     def read_chunks(self, zone: str, key: str, start: int) -> AsyncGenerator[bytes]:
-        """The same for a list of chunks (`chunk_lists`)."""
+        """Stream the zone's encoded list of the chunks of `key` from offset `start` (`chunk_lists`)."""
         return self._read(zone, f"{CHUNKS_PATH}/{key}/{start}")
 
     async def read_summary(self, zone: str, key: str) -> Summary:
-        """Raises DataUnavailable: NotThere if the data have none, or the zone has an earlier release."""
+        """Return the digests that the zone's manifest records for `key`.
+
+        Raises DataUnavailable; NotThere if the data have no such digests, or the zone runs an earlier release.
+        """
         answer = b""
         async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
             while len(answer) <= ANSWER_BYTES_MAX and (piece := await anext(pieces, None)):
@@ -198,8 +212,12 @@ class InterzoneClient:
             return await self._write(zone, key, uuid, body, store)
 
     async def order(self, zone: str, key: str, uuid: str, store: str | None) -> Stored | None:
-        """The same, but the zone fetches what it lacks (`orders`). None if it takes no orders for the store. Raises
-        DataUnavailable, and OrderFailed, after which the key is used up."""
+        """Ask the zone to fetch the data of image `uuid` itself, only the chunks that it lacks, and store them as
+        `key`.
+
+        Returns None if the zone doesn't support that for `store`. Raises DataUnavailable; after OrderFailed the key
+        must not be used again.
+        """
         async with self._uploads[zone].place(PROJECT.get()):
             endpoint, ready = await self._first_ready(zone)
             if store not in ready.takes_orders:
@@ -254,7 +272,7 @@ class InterzoneClient:
         return Stored(url.rpartition("/")[2], taken.size, taken.md5, taken.sha512, taken.store)
 
     async def _watched(self, sent: "_Sent", watch: asyncio.Timeout) -> AsyncIterator[bytes]:
-        """The body, with a deadline for each piece and one for the answer after the last piece."""
+        """Yield the body's pieces, and reset the timeout `watch` for each piece, and finally for the response."""
         loop = asyncio.get_running_loop()
         idle_s = self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s
         watch.reschedule(loop.time() + idle_s)
@@ -264,7 +282,10 @@ class InterzoneClient:
         watch.reschedule(loop.time() + self._limits.interzone_put_wait_max_s)
 
     async def withdraw(self, zone: str, key: str) -> None:
-        """Withdraw uploaded data. It is no error if they are gone, or are not this zone's to withdraw any more."""
+        """Ask the zone to delete data that this zone has uploaded. Raises DataUnavailable.
+
+        It is not an error if the data are gone, or if this zone may no longer delete them.
+        """
         endpoint, _ = await self._first_ready(zone)
         try:
             async with self.timeout(zone, self._answer_max_s):
@@ -275,7 +296,7 @@ class InterzoneClient:
             raise _refusal(zone, status, answer)
 
     async def reaches(self, zone: str) -> bool:
-        """Whether a gateway of the zone answers within `store_probe_max_s`."""
+        """Return whether a gateway of the zone responds within `store_probe_max_s`, extended for a long round trip."""
         try:
             async with self.timeout(zone, self._limits.store_probe_max_s):
                 await self._first_ready(zone)
@@ -302,7 +323,7 @@ class InterzoneClient:
         return endpoint, found
 
     async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
-        """Status and body of a short answer."""
+        """Send a request that has a short response, and return the response's status and body."""
         async with await self._request(zone, method, url, **options) as response:
             return response.status, await whole_body(response, ANSWER_BYTES_MAX)
 
@@ -317,7 +338,10 @@ class InterzoneClient:
             raise aiohttp.InvalidURL(url, str(error)) from error  # a host or a user name that can't be encoded
 
     async def _send(self, zone: str, method: str, url: str, options: dict[str, Any]) -> aiohttp.ClientResponse:
-        """Wait for the headers of a response. A request on a connection that a NAT has forgotten is sent again."""
+        """Send a request, and return the response once its headers have arrived.
+
+        Except for a PUT, the request is resent once if its connection was stale, as after a NAT timeout.
+        """
         send = partial(self._session(zone).request, method, url, allow_redirects=False, **options)
         if method == "PUT":  # its body can't be repeated, and has its own timeouts
             return await send()
@@ -383,7 +407,7 @@ def _decoded(zone: str, answer: bytes, form: type[T]) -> T:
 
 
 def _text(answer: bytes) -> str:
-    """An answer's words on one line."""
+    """Return the start of a response body as one printable line, for error messages."""
     return "".join(char if char.isprintable() else " " for char in answer.decode(errors="replace")[:_TEXT_CHARS_MAX])
 
 
@@ -392,7 +416,7 @@ def _refusal(zone: str, status: int, answer: bytes) -> DataUnavailable:
 
 
 class _Sent:
-    """A body that is being sent: its digests, and the error that ended it on this side."""
+    """The body of an upload to another zone, hashed while it is sent. `problem` is the error that its source raised."""
 
     def __init__(self, key: str, body: AsyncIterator[bytes]) -> None:
         self._key = key

@@ -1,6 +1,6 @@
-"""Puts an image together from the chunks that this zone has, and the ranges that it must fetch.
+"""Assembles an image from the chunks that this zone has, and the byte ranges that it must fetch from another zone.
 
-The result is checked against the image's own digest, which so covers every step.
+The caller checks the result against the image's own digest, which therefore covers every stage.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ from zonegw.errors import GatewayError
 
 Result = TypeVar("Result")
 
-# Of one read from this zone's store.
+# The size of one read from this zone's store.
 _RUN_BYTES = 1 << 20
 
 
 @dataclass(slots=True)
 class _Run:
-    """Neighbouring chunks that are all here, or all missing."""
+    """Consecutive chunks of an image that are either all available in this zone, or all to be fetched."""
 
     is_here: bool
     start: int
@@ -33,14 +33,17 @@ class _Run:
 
 
 class _NoChunks(Exception):
-    """This zone's own store fails, or the disk for the table of its chunks."""
+    """Local chunks can't be used, because this zone's store, or the disk with the chunk index, fails or is too slow."""
 
 
 async def rest(
     pull: Pull, chunks: AbstractAsyncContextManager[Known | None], offset: int = 0, patience_s: float | None = None
 ) -> AsyncGenerator[bytes]:
-    """The image from `offset` on. These `chunks` don't cross the link, as long as the source can list its own, and this
-    zone's store answers within `patience_s`. Raises DataUnavailable."""
+    """Yield the image's data from `offset` on, fetching only what the local index `chunks` lacks.
+
+    Everything is fetched if the source can't list its chunks, or if this zone's store fails or takes longer than
+    `patience_s`. Raises DataUnavailable.
+    """
 
     async def here(work: Awaitable[Result]) -> Result:
         try:
@@ -65,7 +68,7 @@ async def rest(
                                 piece = await anext(missing)
                             offset += len(piece)
                             yield piece
-                    await anext(missing, None)  # the end of the answer, so that its connection serves the next page
+                    await anext(missing, None)  # finish the response, so that its connection can be reused
     async with aclosing(pull.read([(offset, pull.size)])) as pieces:
         async for piece in pieces:
             yield piece
@@ -84,7 +87,7 @@ def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[
 
 
 async def _joined(pull: Pull, run: _Run, stored: list[bytes | None]) -> bytes:
-    """The data of a run. Chunks that were collected or damaged meanwhile are fetched after all."""
+    """Join the locally read chunks in `stored` into the run's data, and fetch those that were deleted or corrupt."""
     found = iter(stored)
     starts = accumulate((entry.size for entry in run.entries), initial=run.start)
     parts = [bytes(entry.size) if entry.digest == ZEROS else next(found) for entry in run.entries]

@@ -1,4 +1,4 @@
-"""What the catalogue says about an image's data, and the check of received bytes against it."""
+"""The expected size, digests and sources of an image's data, and the verification of received bytes against them."""
 
 import asyncio
 import hashlib
@@ -15,16 +15,16 @@ from zonegw.records import Location
 # The cache's directory for unfinished files. No key may have its name.
 INCOMING = "incoming"
 _PLAIN_KEY = re.compile(r"[A-Za-z0-9._-]{1,170}")
-# Beside the first prefetched copy. During a partition, a client waits for each source in turn.
+# The most prefetched copies to try after the first. During a partition, a client waits for each source in turn.
 _SPARE_SOURCES_MAX = 4
 
 
 class WrongData(DataUnavailable):
-    """Received bytes have another digest than the image."""
+    """The received bytes don't match the image's size or digest."""
 
 
 def is_plain_key(key: str) -> bool:
-    """Whether the key can be part of a URL, and the name of a file in the cache."""
+    """Return whether the key is safe to use in a URL, and as the name of a file in the cache."""
     return _PLAIN_KEY.fullmatch(key) is not None and key not in (".", "..", INCOMING)
 
 
@@ -35,7 +35,10 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 class Expected(msgspec.Struct, frozen=True):
-    """The data of the image `uuid`. All `copies` have the same bytes; those that are lost come last."""
+    """The expected size and digests of an image's data, and the `copies` from which they can be fetched.
+
+    All copies have the same bytes. Lost copies come last.
+    """
 
     uuid: str
     size: int
@@ -50,17 +53,19 @@ class Expected(msgspec.Struct, frozen=True):
 
     @property
     def fingerprint(self) -> str:
-        """Equal only for the same bytes. Without a sha512 that is certain only within one image."""
+        """A hash that identifies the expected content. Without a sha512, it is specific to this image's UUID."""
         known = self.sha512 or f"{self.uuid} {self.md5 or self.key}"
         return hashlib.blake2b(f"{self.size} {known}".encode(), digest_size=16).hexdigest()
 
     def check(self, size: int | None, sha512: str | None, md5: str | None) -> None:
-        """Raises WrongData unless data have the size and the strongest digest that is known."""
+        """Raise WrongData unless the given size and the strongest known digest match the expected values."""
         if size != self.size or not (sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)):
             raise WrongData(f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'}: dropped")
 
     async def verified(self, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
-        """All the data. In place of the last piece of wrong ones comes WrongData, so that nobody keeps them."""
+        """Yield `body` while verifying it. Wrong data raise WrongData before their last piece, so no reader keeps
+        them.
+        """
         check = Check(self)
         async with aclosing(body):
             async for piece in body:
@@ -72,8 +77,10 @@ class Expected(msgspec.Struct, frozen=True):
 
 
 def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None = None) -> Expected:
-    """All that is known from the first usable location, and from those that don't contradict it. Raises
-    DataUnavailable if none is usable."""
+    """Derive the expected size, digests and sources of an image's data from its locations.
+
+    Locations that contradict an earlier usable one are ignored. Raises DataUnavailable if none is usable.
+    """
     problem = "the image has no data in any zone"
     copies = []
     size = sha512 = md5 = None
@@ -97,7 +104,7 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
 
 
 class Check:
-    """Digests of received bytes. The md5 is computed only if no sha512 is known."""
+    """Hashes received bytes, to verify them against the expected digest. It computes md5 only if no sha512 is known."""
 
     def __init__(self, expected: Expected) -> None:
         self._expected = expected
@@ -112,7 +119,9 @@ class Check:
             self._md5.update(piece)
 
     def verified(self) -> tuple[str, str | None]:
-        """sha512 and md5 of all bytes. Raises WrongData."""
+        """Verify the bytes added so far, and return their sha512 and, if it was computed, their md5. Raises
+        WrongData.
+        """
         sha512 = self._sha512.hexdigest()
         md5 = None if self._md5 is None else self._md5.hexdigest()
         self._expected.check(self.size, sha512, md5)

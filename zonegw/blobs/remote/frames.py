@@ -1,4 +1,4 @@
-"""Image data on the link between zones: compressed frames. A hole of a mebibyte takes about 250 bytes.
+"""The compressed frames in which image data travel between zones. One MiB of zeros takes about 250 bytes.
 
 A frame is the length of the rest in four bytes, big-endian, and one Zstandard frame that states its size and checksum.
 """
@@ -15,14 +15,14 @@ from zonegw.blobs.remote.bandwidth import Unpacked
 from zonegw.errors import DataUnavailable
 
 CONTENT_TYPE = "application/x-zonegw-frames"
-# Of image data in a frame. It passes a slow link in a second, and unpacking it doesn't hold up the event loop.
+# The image data in one frame. It passes a slow link in a second, and unpacking it doesn't block the event loop.
 FRAME_BYTES = 128 << 10
 PACKED_BYTES_MAX = FRAME_BYTES + 4096
 _LENGTH = struct.Struct(">I")
 
 
 def pack(data: bytes) -> bytes:
-    """As many frames as the data need. The level is one that keeps up with sha512."""
+    """Compress `data` into length-prefixed frames. The compression level is fast enough to keep up with sha512."""
     compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
     view = memoryview(data)
     parts = (compressor.compress(view[start : start + FRAME_BYTES]) for start in range(0, len(data), FRAME_BYTES))
@@ -30,7 +30,7 @@ def pack(data: bytes) -> bytes:
 
 
 async def packed(body: AsyncIterator[bytes], count: Callable[[int], None]) -> AsyncGenerator[bytes]:
-    """The frames of a body. `count` gets their sizes."""
+    """Yield `body` as compressed frames, and call `count` with the size of each yielded piece."""
     async for piece in body:
         if piece:
             frames = await asyncio.to_thread(pack, piece)
@@ -39,7 +39,7 @@ async def packed(body: AsyncIterator[bytes], count: Callable[[int], None]) -> As
 
 
 def unpack(frame: bytes, decompressor: zstandard.ZstdDecompressor) -> Unpacked:
-    """The data of one frame. Raises DataUnavailable."""
+    """Decompress one frame, and return its data. Raises DataUnavailable if it is invalid."""
     rest = memoryview(frame)[_LENGTH.size :]
     try:
         if not 0 < zstandard.frame_content_size(rest) <= FRAME_BYTES:
@@ -54,7 +54,10 @@ def unpack(frame: bytes, decompressor: zstandard.ZstdDecompressor) -> Unpacked:
 async def unpacked(
     read: Callable[[], Awaitable[bytes]], idle_max_s: float, bytes_per_s_min: int
 ) -> AsyncGenerator[bytes]:
-    """As `incoming`, for frames. Raises DataUnavailable for an invalid one."""
+    """Yield the decompressed data of the frames that `read` returns.
+
+    Raises TimeoutError if the sender stalls or is too slow, and DataUnavailable for an invalid frame.
+    """
     async with aclosing(_signs_of_life(read)) as signs:
         async for piece in incoming(lambda: anext(signs, b""), idle_max_s, bytes_per_s_min):
             if isinstance(piece, Unpacked):
@@ -62,7 +65,10 @@ async def unpacked(
 
 
 async def _signs_of_life(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator[bytes]:
-    """What arrives, and what it unpacks to: neither half a frame nor a long hole means that the sender is slow."""
+    """Yield both the raw bytes as they arrive and the data of each complete frame, so that both count as progress.
+
+    Then neither a partial frame nor well-compressed zeros make the sender seem slow.
+    """
     held = bytearray()
     decompressor = zstandard.ZstdDecompressor()
     while arrived := await read():

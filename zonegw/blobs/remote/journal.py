@@ -1,8 +1,8 @@
-"""Journals: what an unfinished copy has received, so that it crosses the link only once.
+"""Journals: files that save what an unfinished copy has received, so that a retry need not transfer it again.
 
 No store can continue an interrupted write, and no digest can be saved halfway. So the next attempt writes from the
-beginning, and takes from the journal what that has. The file `UUID.FINGERPRINT.STORE` has frames by ascending offset.
-It is never synced: it ends at the first record that is damaged. A copy goes on without its journal if the disk fails.
+start, and takes what it can from the journal. The file `UUID.FINGERPRINT.STORE` has frames by ascending offset. It is
+never synced, and is valid up to its first corrupt record. If the disk fails, a copy continues without its journal.
 """
 
 import logging
@@ -27,9 +27,9 @@ from zonegw.stores.disk import Disk
 
 logger = logging.getLogger(__name__)
 
-# Of image data in one call of the disk. So much crosses the link again after a kill.
+# The image data in one disk call. Up to this much is transferred again after the process is killed.
 BATCH_BYTES = 1 << 20
-# A link that fails on Friday is repaired on Monday.
+# How long a journal is kept: a link that fails on Friday is repaired on Monday.
 KEEP_S = 4 * 86_400
 # Before each frame: its offset in the image, its length, and the CRC-32 of the offset and the frame.
 _HEAD = struct.Struct(">QII")
@@ -38,7 +38,10 @@ Record = tuple[int, bytes]
 
 
 class Journals:
-    """The journals of one machine. They grow up to a third of the disk's room, and are deleted once they have half."""
+    """The directory of this machine's journals, which save the data that unfinished copies have received.
+
+    Journals stop growing at a third of the available disk space, and are deleted once they take more than half.
+    """
 
     def __init__(self, directory: Path, limits: Limits) -> None:
         self._directory = directory
@@ -46,11 +49,18 @@ class Journals:
         self.disk = Disk("the journals of copies", limits)
 
     def open(self, expected: Expected, store: str, max_bytes: int | None = None) -> "Journal":
-        """At `max_bytes` it begins anew: that is for copies that resume from their checkpoints."""
+        """Return the journal for copying the expected data into `store`.
+
+        The journal is emptied whenever it reaches `max_bytes`, which suits copies that resume from their own
+        checkpoints.
+        """
         return Journal(self._directory / f"{expected.uuid}.{expected.fingerprint}.{store}", self, max_bytes)
 
     def share(self) -> float:
-        """Their part of the room that the disk would have without them. It blocks. Raises OSError."""
+        """Return the fraction of the available disk space that the journals take. It blocks, and raises OSError.
+
+        Available space is what would be free without the journals, less the disk reserve.
+        """
         used = 0
         for path in self._directory.iterdir():
             with suppress(FileNotFoundError):
@@ -59,7 +69,7 @@ class Journals:
         return used / (used + free) if free > 0 else 1.0
 
     async def sweep(self, is_wanted: Callable[[str, str], bool]) -> None:
-        """Delete those that are old or in the way, or whose image and store are not wanted."""
+        """Delete journals that are too old, take too much space, or for which `is_wanted(uuid, store)` is false."""
         with suppress(OSError, DataUnavailable):
             for path in await self.disk.call(lambda: list(self._directory.glob("*.*.*"))):
                 uuid, _, store = path.name.split(".", 2)
@@ -71,7 +81,10 @@ class Journals:
 
 
 class Journal:
-    """It is read to its end, and then written."""
+    """A file that saves the data which one copy has received from another zone, so that a retry can reuse them.
+
+    New data are appended only after the existing records have been read to the end.
+    """
 
     def __init__(self, path: Path, journals: Journals, max_bytes: int | None) -> None:
         self._path = path
@@ -83,7 +96,9 @@ class Journal:
         self._is_read = self._has_failed = False
 
     async def first_from(self, offset: int) -> Record | None:
-        """The first record of an earlier attempt that ends after `offset`. Offsets must ascend."""
+        """Return the first saved (offset, data) record that ends after `offset`, or None. Call it with ascending
+        offsets.
+        """
         while not self._has_failed:
             while self._loaded:
                 if self._loaded[0][0] + len(self._loaded[0][1]) > offset:
@@ -111,7 +126,9 @@ class Journal:
         self._is_read = True
 
     async def keep(self, offset: int, data: bytes) -> None:
-        """Add data that have crossed the link, unless the journal has later ones."""
+        """Append received data to the journal, unless it has failed, is not yet fully read, or already has later
+        data.
+        """
         if self._is_read and not self._has_failed and offset >= self._reached:
             self._new.append((offset, data))
             self._reached, self._new_bytes = offset + len(data), self._new_bytes + len(data)

@@ -1,4 +1,4 @@
-"""The link: the ways to the data of other zones, and what this process remembers of their answers."""
+"""The routes to other zones' image data, and this process's memory of slow, unreachable and corrupt sources."""
 
 import logging
 import time
@@ -22,24 +22,30 @@ from zonegw.stores.interface import DataStore, is_key
 
 logger = logging.getLogger(__name__)
 
-# So long a zone that was slow is asked last. Then one pull loses `store_probe_max_s` to see whether it still is.
+# A slow zone is tried last for this long. Then one pull spends `store_probe_max_s` to see whether it is still slow.
 _SLOW_S = 60.0
 
 
 @dataclass(slots=True)
 class Link:
-    """`client` reaches the gateways of other zones; `shared` has by zone the stores that are read directly."""
+    """This process's access to other zones' image data, with a ranking of the sources by their recent behaviour.
+
+    `client` connects to their gateways. `shared` lists, by zone, the stores that this gateway reads directly.
+    """
 
     client: InterzoneClient
     shared: dict[str, list[DataStore]]
     bandwidth: Bandwidth
     limits: Limits
-    # Until when slow zones and copies with wrong bytes are asked last, and silent zones by no new pull.
+    # Until when slow zones and corrupt copies are tried last; until when new pulls skip unreachable zones.
     _last: dict[str | Copy, float] = field(default_factory=dict)
     _silent: dict[str, float] = field(default_factory=dict)
 
     def in_order(self, sources: Sequence[Copy], *, is_new: bool) -> list[Copy]:
-        """The sources to ask. Raises ZoneAway for a pull that `is_new` if all were silent a moment ago."""
+        """Return the sources in the order to try them, with recently slow zones and corrupt copies last.
+
+        A pull that `is_new` skips zones that were just unreachable, and gets ZoneAway if no source is left.
+        """
         now = time.monotonic()
         self._last = {source: until for source, until in self._last.items() if until > now}
         if not (asked := [at for at in sources if not is_new or self._silent.get(at.zone, 0) <= now]):
@@ -71,7 +77,10 @@ _pack_store_of: Callable[[Any], PackStore | None] = lru_cache(64)(PackStore.of)
 async def from_shared_store(
     store: DataStore, source: Copy, size: int, wanted: list[ranges.Range]
 ) -> AsyncGenerator[bytes]:
-    """Ranges of the data, if this store of their zone has them with that size. Raises NotThere."""
+    """Yield byte ranges of a copy directly from another zone's `store`, without using that zone's gateway.
+
+    Raises NotThere if the store lacks the data, or can't be read.
+    """
     data = None
     key = source.key
     try:

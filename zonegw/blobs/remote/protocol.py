@@ -9,5 +9,5 @@ READY_PATH = "/zonegw/v1/ready"
 IMAGE_HEADER = "X-Zonegw-Image"
 # Name of the store to upload to; without it, the zone's default one.
 STORE_HEADER = "X-Zonegw-Store"
-# The text of a 503 after which a reader waits and asks again. Silence would look like a broken link to it.
+# The body of a 503 after which a reader waits and retries. Delaying the response would look like a broken link.
 BUSY = "too many streams (limits.interzone_streams_max)"

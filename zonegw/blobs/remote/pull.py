@@ -1,7 +1,7 @@
-"""The pull: the only reader of image data in other zones. Downloads, copies, orders and repair differ by urgency alone.
+"""Reads image data from other zones. Downloads, copies and repair all use it, and differ only in their priority.
 
-All copies of an image have the same bytes, so a pull continues at any source where another one stops. It asks them in
-*rounds*. A source that is slow to answer is left for the next one, and waited for at the end of the round.
+All copies of an image have the same bytes, so a pull continues at any source where another one stops. It tries the
+sources in *rounds*. A source that is slow to respond is skipped, and waited for at the end of the round.
 """
 
 import asyncio
@@ -23,15 +23,15 @@ from zonegw.errors import DataUnavailable, ZoneAway, ZoneDown
 
 
 class _Slow(ZoneAway):
-    """The source has not answered soon, and another one can be asked."""
+    """A source has not responded quickly, so the pull tries the other sources first."""
 
 
 class Pull:
-    """Reads one image of `size` bytes from its `sources`. Its methods raise DataUnavailable.
+    """Reads one image of `size` bytes from its `sources` in other zones, with failover. Methods raise DataUnavailable.
 
-    It gets bandwidth first while it `is_urgent`, and keeps what arrives in the `journal`. `check_wanted` raises once
-    there is no point in waiting. A pull that continues a transfer which `has_begun` waits for its sources from the
-    start. `received` has the bytes that crossed the link, by source.
+    The pull has priority for bandwidth while `is_urgent()`, and saves received data in the `journal`. `check_wanted()`
+    raises once the data are no longer needed. Set `has_begun` when continuing a transfer: the pull then waits out an
+    outage even before its first byte. `received` counts the bytes that crossed the link, by source.
     """
 
     def __init__(
@@ -62,7 +62,9 @@ class Pull:
         self.received: Counter[Copy] = Counter()
 
     async def read(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
-        """The bytes of these ranges, from the journal if it has them. No piece spans two ranges."""
+        """Yield the bytes of these ranges, from the journal if it has them, else from a source. No piece spans two
+        ranges.
+        """
         left = deque((start, end) for start, end in wanted if start < end)
         journal = self._journal
         while left:
@@ -83,7 +85,7 @@ class Pull:
                     yield piece
 
     async def fetch(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
-        """The same without the journal."""
+        """Yield the bytes of these ranges from the sources, with failover, and without using the journal."""
         left = deque(wanted)
         left_bytes = sum(end - start for start, end in wanted)
         while left:
@@ -104,8 +106,11 @@ class Pull:
                     await self._failed(source, error)
 
     async def chunks(self, start: int) -> list[Entry]:
-        """The next chunks of the image. None at all if the source can't list them: it has an earlier release, or only
-        its shared store answers."""
+        """Return the digests and sizes of the image's next chunks from offset `start`.
+
+        The list is empty if the source can't list chunks: it runs an earlier release, or only its shared store
+        responds.
+        """
         while True:
             source = self._source()
             link = self._link
@@ -129,7 +134,7 @@ class Pull:
     # One source.
 
     async def _read_list(self, source: Copy, start: int) -> bytes:
-        """Return a list of chunks. The rows of an interrupted list are kept, as a shorter page."""
+        """Read the source's encoded chunk list from offset `start`. After an interruption, return the complete rows."""
         rows = bytearray()
         body = self._link.client.read_chunks(source.zone, source.key, start)
         try:
@@ -143,7 +148,7 @@ class Pull:
         return bytes(rows)
 
     async def _from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
-        """By the first of its ways that has the data."""
+        """Yield the wanted ranges from one source, using the first of its access methods that has the data."""
         has_begun = False
         for way in self._ways(source, wanted):
             try:
@@ -159,7 +164,10 @@ class Pull:
         raise problem
 
     def _ways(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
-        """The stores that the zone shares, and then its gateways. Those of release 0.1.0 send the gaps too."""
+        """Yield alternative streams of the wanted ranges: from the zone's shared stores first, then from its gateways.
+
+        The last fallback is for gateways of release 0.1.0, which also send the bytes between the ranges.
+        """
         client = self._link.client
         start = wanted[0][0]
         for store in self._link.shared.get(source.zone, ()):
@@ -201,8 +209,11 @@ class Pull:
         self._backoff.reset()
 
     async def _failed(self, source: Copy, error: DataUnavailable) -> None:
-        """Turn to the next source, and pause after the last one. Raises the error if none has ever answered, since a
-        client can still get it then; later only if they fail for too long."""
+        """Handle a source's failure: move on to the next source, or back off once all have been tried.
+
+        If all fail before any data have arrived, raise at once, while a client can still get the error. Later, raise
+        only if they fail for too long. A busy zone is always waited for.
+        """
         if source in self._round:
             self._round.remove(source)
         if isinstance(error, _Slow):
@@ -228,7 +239,10 @@ class Pull:
 
 
 def _split(piece: bytes, left: deque[Range]) -> Iterator[bytes]:
-    """Take a piece off the ranges, in one part for each. One that fits stays the same object, with its frame."""
+    """Split `piece` at the boundaries of the ranges in `left`, yield the parts, and remove them from `left`.
+
+    A piece that fits the first range is yielded as the same object, so that it keeps its compressed frame.
+    """
     while piece:
         room = left[0][1] - left[0][0]
         part, piece = (piece, b"") if len(piece) <= room else (piece[:room], piece[room:])

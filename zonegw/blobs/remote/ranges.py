@@ -1,4 +1,4 @@
-"""Lists of byte ranges of an image: ascending, not empty, and without overlap."""
+"""Validates and reads lists of byte ranges of an image. The ranges are ascending, non-empty and disjoint."""
 
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence
@@ -9,12 +9,12 @@ from zonegw.errors import BadRequest, DataUnavailable
 
 # Start and end; the end is exclusive.
 Range = tuple[int, int]
-# Reading so much in vain costs a store about as much as another request.
+# Reading this many unneeded bytes costs a store about as much as another request.
 _GAP_BYTES = 1 << 20
 
 
 def check(ranges: Sequence[Range], size: int) -> None:
-    """Raises BadRequest."""
+    """Raise BadRequest unless the ranges are ascending, non-empty, disjoint and within `size` bytes."""
     reached = 0
     for start, end in ranges:
         if not reached <= start < end <= size:
@@ -23,14 +23,17 @@ def check(ranges: Sequence[Range], size: int) -> None:
 
 
 def advance(ranges: deque[Range], size: int) -> None:
-    """Take so many bytes off the first range."""
+    """Remove `size` bytes from the start of the first range, and drop the range if that empties it."""
     start, end = ranges.popleft()
     if start + size < end:
         ranges.appendleft((start + size, end))
 
 
 def read(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> AsyncGenerator[bytes]:
-    """The bytes of these ranges, one after the other. Raises what `selected` does."""
+    """Stream the bytes of these ranges of `data`, one range after the other.
+
+    Raises the errors of `data`, and DataUnavailable if the stored object ends early.
+    """
     if data.chunked is not None:
         return data.chunked.ranges(ranges, chunk_bytes)
     return _of_whole(data, ranges, chunk_bytes)
@@ -49,7 +52,10 @@ async def _of_whole(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> As
 
 
 async def selected(body: AsyncGenerator[bytes], ranges: Sequence[Range]) -> AsyncGenerator[bytes]:
-    """The same from a body that begins with the first range. Raises its errors, and DataUnavailable if it is short."""
+    """Yield only the bytes of `ranges` from `body`, a contiguous stream that starts at the first range.
+
+    Raises the errors of `body`, and DataUnavailable if it ends early.
+    """
     left = deque(ranges)
     offset = ranges[0][0]
     async with aclosing(body):

@@ -6,13 +6,13 @@ GATEWAY_ROLE = "gateway"
 
 
 def subject(certificate: Any) -> dict[str, str]:
-    """commonName, organizationalUnitName, organizationName of a verified peer certificate; empty without one."""
+    """Return the subject fields of a verified peer certificate, such as commonName; empty without a certificate."""
     if not certificate:
         return {}
     return {name: value for relative in certificate.get("subject", ()) for name, value in relative}
 
 
 def is_gateway(certificate: Any, zone: str | None = None) -> bool:
-    """Whether the certificate is a gateway's, and of `zone` where one is expected."""
+    """Return whether the certificate belongs to a gateway and, if `zone` is given, to that zone."""
     names = subject(certificate)
     return names.get("organizationalUnitName") == GATEWAY_ROLE and zone in (None, names.get("organizationName"))

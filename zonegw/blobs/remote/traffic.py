@@ -1,4 +1,4 @@
-"""What this process has exchanged with other zones."""
+"""Metrics for the bytes that this process has exchanged with other zones."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -9,7 +9,10 @@ from raftreg.listeners.metrics import readings
 
 
 class Traffic:
-    """Bytes by zone. `received` and `sent` are bodies as they cross the link, `copied` the sizes of images."""
+    """Counters of the bytes exchanged with each other zone.
+
+    `received` and `sent` count bodies as they cross the link; `copied` counts the full sizes of the copied images.
+    """
 
     def __init__(self) -> None:
         self.received: Counter[str] = Counter()

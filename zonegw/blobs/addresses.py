@@ -65,6 +65,8 @@ def history(txn: Txn) -> History:
 
 def record(store: Store, config: Config) -> None:
     """Save the configured store addresses in `store`, this machine's own database, if they have changed."""
-    if (last := history(store.read()).last) != (now := configured(config)):
+    last = history(store.read()).last
+    now = configured(config)
+    if last != now:
         with store.transaction() as txn:
             txn.put_row("meta", _ROW, [now, last])

@@ -140,14 +140,17 @@ class Audit:
         Raises DataUnavailable.
         """
         seen = 0
-        for store in (one for one in self._stores if not self._places.rival(one.name)):
+        for store in self._stores:
+            if self._places.rival(store.name):
+                continue
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:
                     name = listed.removesuffix(".manifest")  # a manifest also stands for its packs
                     orphan = Orphan(store.name, name, size, time.time() - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan
-                    if (seen := seen + 1) % self._limits.list_chunk_rows == 0:
+                    seen += 1
+                    if seen % self._limits.list_chunk_rows == 0:
                         await asyncio.sleep(0)
 
     async def _without_owner(self, candidates: dict[str, Orphan]) -> list[Orphan]:

@@ -61,7 +61,8 @@ class Findings:
         self.sound_at: OrderedDict[Copy, float] = OrderedDict()
         self.running: dict[Copy, asyncio.Task[bool]] = {}
         self.queued: dict[Copy, None] = {}
-        self.checked_bytes = self.damaged = 0
+        self.checked_bytes = 0
+        self.damaged = 0
         self._bytes_per_s = bytes_per_s
         self._free_at = 0.0
 
@@ -105,7 +106,9 @@ class Checks:
         if copy.store == CACHE:
             return self.cache.sha512(copy.key)
         read = self._store.committed()
-        if (measured := owners.measured(read, copy.key)) or (uuid := owners.owner(read, copy.key)) is None:
+        measured = owners.measured(read, copy.key)
+        uuid = None if measured else owners.owner(read, copy.key)
+        if uuid is None:
             return measured
         return next((at["sha512"] for at in self._catalogue.data_locations(read, uuid) if at["key"] == copy.key), None)
 
@@ -122,8 +125,13 @@ class Checks:
                 findings.queued[copy] = None
             return True
         if copy not in findings.running:
-            task = findings.running[copy] = asyncio.create_task(self.check(copy, data, is_paced=False))
-            task.add_done_callback(lambda _: findings.running.pop(copy).cancelled() or task.exception())
+
+            def forget(task: asyncio.Task[bool]) -> None:
+                if not findings.running.pop(copy).cancelled():
+                    task.exception()  # or asyncio would log it, if no client waits any more
+
+            findings.running[copy] = asyncio.create_task(self.check(copy, data, is_paced=False))
+            findings.running[copy].add_done_callback(forget)
         return await asyncio.shield(findings.running[copy])
 
     async def check(self, copy: Copy, data: Data, *, is_paced: bool = True) -> bool:

@@ -127,8 +127,10 @@ class Collector:
             batch = keys[at : at + self._limits.deletions_batch_max]
             found = await self._evidence(table, batch, away)
             unused = [key for key in batch if not retention.reasons(found[key])]
-            for key in {*unused} - {*await self._unshared(unused, away)} if table == "garbage" else ():
-                found[key] = found[key]._replace(is_shared=True)
+            if table == "garbage":
+                unshared = await self._unshared(unused, away)
+                for key in {*unused} - {*unshared}:
+                    found[key] = found[key]._replace(is_shared=True)
             for key in batch:
                 if not (reasons := retention.reasons(found[key])):
                     yield key
@@ -152,8 +154,11 @@ class Collector:
                 if not self._registry.up:
                     raise RegistryAway("the link is down")
                 found = await self._registry.images_with_data(asked)
-                standings = {key: "live" for key, image in found.items() if self._keep(table, key, image)}
-                standings |= await self._of_undecided(asked) if table == "garbage" else {}
+                for text, image in found.items():
+                    if self._keep(table, text, image):
+                        standings[text] = "live"
+                if table == "garbage":
+                    standings |= await self._of_undecided(asked)
             except (RegistryAway, RegistryRefused) as error:
                 if isinstance(error, RegistryRefused):
                     logger.warning("image data can't be removed now, will retry: %s", error)
@@ -293,7 +298,9 @@ class Collector:
         except (OSError, GatewayError) as error:
             logger.error("data %s can't be removed from store %s now, will retry: %s", key, name, error)
             self._put_off("garbage", key, f"{key} in store {name}: {error}")
-            away[name] += asyncio.get_running_loop().time() > slow_at or not await self._own.reaches(name)
+            was_slow = asyncio.get_running_loop().time() > slow_at
+            is_unreachable = was_slow or not await self._own.reaches(name)
+            away[name] += 1 if is_unreachable else 0  # an entry of 0 also selects the retry delay in `_wait`
             return
         with self._store.transaction() as txn:
             row = txn.row("garbage", key.encode()) or row

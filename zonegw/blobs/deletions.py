@@ -110,8 +110,12 @@ class Deletions:
         After a restore of the registry, a deleted image may exist again.
         """
         alive = self._catalogue.data_keys(txn, uuid)
-        found = ((at, Evidence("live" if at["key"] in alive else "undecided")) for at in locations)
-        return [at for at, known in found if not retention.reasons(known, retention.OF_OPERATOR)]
+        removable = []
+        for location in locations:
+            facts = Evidence("live" if location["key"] in alive else "undecided")
+            if not retention.reasons(facts, retention.OF_OPERATOR):
+                removable.append(location)
+        return removable
 
     def discard(self, txn: Txn, image: Image, own: list[Location], ground: str) -> None:
         """List data of a deleted image as garbage. The deletion is confirmed after the last of them is removed."""
@@ -187,7 +191,9 @@ class Deletions:
         with self._store.transaction() as txn:
             self._trash.clock.save(txn)
         most = min(self._limits.prune_batch_max, self._limits.deletions_batch_max)
-        if self._is_confirmed() and (expired := self._trash.expired(self._store.read(), most)):
+        if not self._is_confirmed():
+            return
+        if expired := self._trash.expired(self._store.read(), most):
             await each_row(expired, self._review_due, partial(self._db.quarantine.row, "graves_due"))
             await self._store.pause()
             self._wake.set()  # there may be more
@@ -215,7 +221,8 @@ class Deletions:
                 image = await inquiry.looked_for(image)
             return standing, image
 
-        found = dict(zip(backups, await inquiry.each([_copy(row) for row in backups.values()], examine), strict=True))
+        results = await inquiry.each([_copy(row) for row in backups.values()], examine)
+        found = dict(zip(backups, results, strict=True))
         is_confirmed = self._is_confirmed()
         for row in rows:
             standing, image = found.get(row["image"]["uuid"]) or ("deleted", _copy(row))
@@ -225,9 +232,11 @@ class Deletions:
                     self._settle(txn, row, standing, image, is_confirmed=is_confirmed)
 
     def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image, *, is_confirmed: bool) -> None:
-        self._own.misses += standing == "successor_missing" != trash.standing_of(trashed)
+        if standing == "successor_missing" and trash.standing_of(trashed) != "successor_missing":
+            self._own.misses += 1
         trashed = self._trash.set_standing(txn, trashed, standing, found)
-        if not (reasons := retention.reasons(self._trash.evidence(txn, trashed, is_confirmed=is_confirmed))):
+        reasons = retention.reasons(self._trash.evidence(txn, trashed, is_confirmed=is_confirmed))
+        if not reasons:
             self.purge(txn, trashed, GROUNDS[standing])
         elif reasons == [Reason.PREDECESSOR]:
             self._trash.postpone(txn, trashed, self._limits.deletions_look_s)

@@ -54,14 +54,17 @@ async def fault_of(own: OwnStores, read: Txn, at: Location, silent: dict[str, st
     `silent` maps the stores that have already failed to their error. They are not probed again, and a new failure is
     added.
     """
-    if (store := at["store"]) in silent:
+    store = at["store"]
+    if store in silent:
         return silent[store]
     if not (own.has(store) and is_valid(at["key"])) or owners.is_damaged(read, at["key"]):
         return MISSING
     try:
         async with asyncio.timeout(_ANSWER_MAX_S):
             data = await own.find_in(store, at["key"], at["size"])
-            return None if data is not None and (not data.chunked or await data.chunked.has_a_pack()) else MISSING
+            if data is None or (data.chunked and not await data.chunked.has_a_pack()):
+                return MISSING
+            return None
     except Damaged:
         return MISSING
     except (GatewayError, OSError) as error:
@@ -81,9 +84,9 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
         read = db.store.committed()
         with suppress(DamagedRow):  # heartbeats must go on
             session = db.queue.session(read)
-            if known != (
-                known := (session and session.uuid, level.in_force(read), zone_end.retired_zones(read), own.rechecks)
-            ):
+            current = (session and session.uuid, level.in_force(read), zone_end.retired_zones(read), own.rechecks)
+            if current != known:
+                known = current
                 listener()
 
     registry.on_position(heard)
@@ -137,7 +140,8 @@ class Inquiry:
             if await self.offer(image, answer, is_deleted=True):
                 (answer,) = await self._registry.standings([_reference(image)])
                 image["number"] = answer["number"] or image["number"]
-                standing = "last" if answer["standing"] == "last" else standing
+                if answer["standing"] == "last":
+                    standing = "last"
         return standing, image
 
     async def _has_a_point(self, points: list[list[list[Location]]]) -> bool:
@@ -162,9 +166,12 @@ class Inquiry:
         locations: list[Location] = []
         for at in image["locations"]:
             fault = await fault_of(self._own, self._store.committed(), at, self._silent)
-            locations.append(
-                at | {"status": "active" if fault is None else "pending" if fault == MISSING else at["status"]}
-            )
+            if fault is None:
+                locations.append(at | {"status": "active"})
+            elif fault == MISSING:
+                locations.append(at | {"status": "pending"})
+            else:
+                locations.append(at.copy())
         return image | {"locations": locations}
 
     def may_offer(self, image: Image, *, is_known: bool) -> bool:
@@ -183,7 +190,8 @@ class Inquiry:
         they may return, and only the image's delete would end its record.
         """
         examined = [at for at in image["locations"] if at["store"] not in self._silent]
-        if not (found := [at for at in examined if at["status"] == "active" or answer["standing"] == "unknown"]):
+        found = [at for at in examined if at["status"] == "active" or answer["standing"] == "unknown"]
+        if not found:
             return False
         try:
             await self._registry.offer_copy(image | {"locations": found}, is_deleted=is_deleted)

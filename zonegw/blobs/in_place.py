@@ -73,7 +73,9 @@ async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InP
     shown = url if re.match(r"(file|filesystem|rbd|swift|s3)\b", kind) else f"{kind}://..."
     reason = f"no store of zone {own.zone} holds {shown!r:.200}"
     for store in map(own.get, sorted(own.offered, key=lambda name: name != store_hint)):
-        for name in await store.glance_names(url) if isinstance(store, GlanceLayout) else ():
+        if not isinstance(store, GlanceLayout):
+            continue
+        for name in await store.glance_names(url):
             if not re.fullmatch(NAME_PATTERN, name):
                 reason = f"the name of {shown!r:.200} is too long"
             elif not own.is_shared(store.name):
@@ -94,13 +96,13 @@ async def zone_with(own: OwnStores, uuid: str, size: int | None, urls: list[str]
     for zone, stores in own.shared.items():
         for store in stores:
             names = [] if urls else [uuid]
-            for url in urls:
-                names += await store.glance_names(without_secrets(url)) if isinstance(store, GlanceLayout) else ()
+            if isinstance(store, GlanceLayout):
+                for url in urls:
+                    names += await store.glance_names(without_secrets(url))
             for name in names:
-                if (
-                    re.fullmatch(NAME_PATTERN, name)
-                    and (found := await store.size(name)) is not None
-                    and size in (None, 0, found)
-                ):
+                if not re.fullmatch(NAME_PATTERN, name):
+                    continue
+                stored_size = await store.size(name)
+                if stored_size is not None and size in (None, 0, stored_size):
                     return zone
     return None

@@ -103,7 +103,8 @@ class Arrival:
         self._ask = ask
         self._trust = trust
         self.grant: Grant | None = None
-        self.is_lost = self.may_be_owned = False
+        self.is_lost = False
+        self.may_be_owned = False
 
     async def begin(self, step: Step[Grant]) -> Grant:
         self.grant = await self._ask(step)
@@ -121,7 +122,7 @@ class Arrival:
         assert self.grant is not None
         transfers = self._transfers
         key = self.ticket.key
-        (zone, store) = self.grant.target
+        zone, store = self.grant.target
         check_size(size or 0, transfers.limits)
         if not isinstance(body, Listed):
             body = self._admitted(body, self.grant.allowance)
@@ -159,8 +160,17 @@ class Arrival:
         )
         done = await writer.write(own.pack_stores[store], own.scratch, plan.description, plan.parents, body, options)
         uploads = done.uploads if len(done.uploads) <= _UPLOADS_MAX else None
-        facts = done.size, done.stored_bytes, done.samples, uploads, trust.verified_us, isinstance(body, Listed)
-        await ask(FinishManifest(ticket, store, *facts))
+        finish = FinishManifest(
+            ticket,
+            store,
+            size=done.size,
+            stored_bytes=done.stored_bytes,
+            samples=done.samples,
+            uploads=uploads,
+            verified_us=trust.verified_us,
+            is_listed=isinstance(body, Listed),
+        )
+        await ask(finish)
         return Stored(ticket.key, done.size, done.md5, done.sha512, store)
 
     async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
@@ -246,7 +256,8 @@ class Ingest:
             for key in step.abandoned:
                 transfers.abandoned.pop(key, None)
             for arrival in begun:
-                arrival.is_lost |= arrival.ticket.key not in held
+                if arrival.ticket.key not in held:
+                    arrival.is_lost = True
             for key in held:
                 if key not in transfers.arrivals:  # the response to its `begin` step was lost
                     transfers.abandoned.setdefault(key, None)

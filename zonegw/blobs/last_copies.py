@@ -116,9 +116,8 @@ class LastCopies:
                 is_whole = False
             if not is_whole:
                 look_s = min(look_s, self._limits.retry_delay_max_s)
-            await asyncio.sleep(
-                min(max(_PAUSE_MIN_S, (clock() - began) / _ASKING_SHARE), self._limits.deletions_look_s)
-            )
+            pause_s = max(_PAUSE_MIN_S, (clock() - began) / _ASKING_SHARE)
+            await asyncio.sleep(min(pause_s, self._limits.deletions_look_s))
             with suppress(TimeoutError):
                 async with asyncio.timeout(look_s):
                     await self._wake.wait()
@@ -128,9 +127,8 @@ class LastCopies:
         copies = _BySeries()
         homes = set()
         unregistered = Counter[str | None]()
-        while rows := list(
-            islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
-        ):
+        batch_max = self._limits.deletions_batch_max
+        while rows := list(islice(self._trash.last_copies(self._store.read(), after), batch_max)):
             after = rows[-1]["image"]["uuid"]
             images = [row["image"] for row in rows]
             for image in images:  # for `backup_changed`
@@ -138,13 +136,16 @@ class LastCopies:
             if self._registry.up:
                 await self._review([key_of(image["uuid"]) for image in images])
             for image in images:
-                if (row := self._trash.get(self._store.read(), image["uuid"])) and trash.is_last(row):
+                row = self._trash.get(self._store.read(), image["uuid"])
+                if row and trash.is_last(row):
                     copies.setdefault(recovery_points.series(image), []).append(_described(image))
                     homes.add(recovery_points.origin(image) or self._zone)
                     if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
                         unregistered[replicas.creator(image)] += 1
             await self._store.pause()
-        self.copies, self._homes, self.unregistered = copies, homes - {self._zone}, unregistered
+        self.copies = copies
+        self._homes = homes - {self._zone}
+        self.unregistered = unregistered
 
     async def _review(self, keys: list[bytes]) -> None:
         async def review(some: list[bytes]) -> None:
@@ -212,7 +213,8 @@ class LastCopies:
         if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:
             return
         known = catalogue.data_keys(txn, uuid)
-        if lacking := [at for at in image["locations"] if at["key"] not in known and not _is_purged(txn, at)]:
+        lacking = [at for at in image["locations"] if at["key"] not in known and not _is_purged(txn, at)]
+        if lacking:
             for at in lacking:
                 # An older database still has the transfer that made the copy.
                 if owners.owns(txn, image, at) or (txn.row("uploads", at["key"].encode()) or {}).get("uuid") == uuid:

@@ -110,7 +110,8 @@ class Leases:
         looks = 0
         while earlier.key in self._arrivals.of_image(self._store.read(), uuid):
             lives = holder in (self._holder, asking) or self._renewals[holder] != renewals
-            if looks >= _LOOKS * (1 if lives else CONTESTED_RENEWALS - missed):
+            intervals_max = 1 if lives else CONTESTED_RENEWALS - missed
+            if looks >= _LOOKS * intervals_max:
                 return not lives
             await asyncio.sleep(RENEW_S / _LOOKS)
             looks += 1

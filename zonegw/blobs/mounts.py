@@ -43,7 +43,8 @@ class Mounts:
         silent = set()
         for store in self._files:
             try:
-                await store.mounted(self._is_known(store, await store.disk.call(partial(identity_in, store.directory))))
+                identity = await store.disk.call(partial(identity_in, store.directory))
+                await store.mounted(self._is_known(store, identity))
             except (DiskHangs, OSError) as error:
                 logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
                 silent.add(store.name)
@@ -110,4 +111,6 @@ def identity_in(directory: Path) -> str | None:
     Further lines distinguish a copied store from its original (`places`).
     """
     file = directory / IDENTITY_FILE
-    return (file.read_text().strip().partition("\n")[0] or None) if file.exists() else None
+    if not file.exists():
+        return None
+    return file.read_text().strip().partition("\n")[0] or None

@@ -69,7 +69,8 @@ class OtherUsers:
         row.
         """
         for name in _names_in(row):
-            if name.lower() != (uuid := uuid_text(key)):
+            uuid = uuid_text(key)
+            if name.lower() != uuid:
                 self._by_name[name].add(uuid)
 
     async def of(self, stores: dict[str, str]) -> dict[str, User]:
@@ -82,15 +83,13 @@ class OtherUsers:
         images = await self._naming(names) if names else {}
         if self._registry.up:
             images |= {uuid: await self._registry.image(uuid) for uuid in filter(_is_uuid, map(str.lower, names))}
-        named = [
-            (key, image["uuid"], at["zone"], at["store"])
-            for image in images.values()
-            if image is not None
-            for at in image["locations"]
-            if at["zone"] and keys.is_adopted(at["key"])
-            for key in stores
-            if key != at["key"] and _name(key) == _name(at["key"])
-        ]
+        named: list[tuple[str, str, str, str]] = []
+        for image in filter(None, images.values()):
+            for at in image["locations"]:
+                if not (at["zone"] and keys.is_adopted(at["key"])):
+                    continue
+                same_name = [key for key in stores if key != at["key"] and _name(key) == _name(at["key"])]
+                named += [(key, image["uuid"], at["zone"], at["store"]) for key in same_name]
         if named and self._registry.up:
             await self._places.exchange({zone for _, _, zone, _ in named})
         found: dict[str, User] = {}
@@ -104,7 +103,10 @@ class OtherUsers:
         after = b""
         resyncs = self._resyncs
         most = self._store.limits.list_chunk_rows
-        while self._searched != resyncs and (rows := list(islice(self._store.read().scan("catalogue", after), most))):
+        while self._searched != resyncs:
+            rows = list(islice(self._store.read().scan("catalogue", after), most))
+            if not rows:
+                break
             for key, row in rows:
                 self._note(key, row)
             after = rows[-1][0] + b"\x00"

@@ -79,7 +79,9 @@ class Places:
             return True
         ours = self._known(self._own.zone, store)
         theirs = self._known(zone, other)
-        return True if ours & theirs - {_UNKNOWN} else None if _UNKNOWN in ours | theirs else False
+        if (ours & theirs) - {_UNKNOWN}:
+            return True
+        return None if _UNKNOWN in ours | theirs else False
 
     def _known(self, zone: str, store: str) -> set[str]:
         place = self._zones.get(zone, {}).get(store)

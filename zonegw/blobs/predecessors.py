@@ -190,7 +190,8 @@ class Predecessors:
         chose.
         """
         read = self._store.committed()
-        if (version := self._store.version()) != self._has_names[0]:
+        version = self._store.version()
+        if version != self._has_names[0]:
             self._has_names = version, former_names.exist(read)
         if not (self._has_names[1] and former_names.rows(read, uuid)):
             return None
@@ -210,11 +211,13 @@ class Predecessors:
         return {uuid: entry for uuid, entry in found.items() if entry.image["owner"] != who.project}
 
     def _all(self) -> dict[str, StandIn]:
-        if (version := self.version()) != self._version:
+        version = self.version()
+        if version != self._version:
             txn = self._store.committed()
             found = filter(None, map(_stand_in, self.rollouts(txn)))
             ranked = sorted(found, key=lambda stand_in: bool(stand_in.replaces))  # an image can have lost two names
-            self._version, self._stand_ins = version, {stand_in.image["uuid"]: stand_in for stand_in in ranked}
+            self._stand_ins = {stand_in.image["uuid"]: stand_in for stand_in in ranked}
+            self._version = version
         return self._stand_ins
 
 

@@ -69,10 +69,13 @@ class Reader:
         """
         for location in self.in_this_zone(image):
             with suppress(Unavailable):  # not `find`: a repair must not set off the next search
-                if (found := await self._in_store(location["store"], location["key"], location["size"])) is not None:
+                found = await self._in_store(location["store"], location["key"], location["size"])
+                if found is not None:
                     return found
         # Only a sha512 shows that the cached data under a key are this image's.
-        for location in image["locations"] if sha512_of(image) else ():
+        if not sha512_of(image):
+            return None
+        for location in image["locations"]:
             with suppress(Unavailable):
                 cached = await self._cache.find(location["key"]) if keys.is_valid(location["key"]) else None
                 if (found := await self._cached(cached)) is not None:
@@ -84,10 +87,13 @@ class Reader:
 
         A result that contradicts the location's status makes the leader search for lost data.
         """
-        found = await self._in_store(store := location["store"], location["key"], location["size"])
+        store = location["store"]
+        found = await self._in_store(store, location["key"], location["size"])
         if found is None and self._own.is_absent(store):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
-        self._own.misses += location.get("status") == ("active" if found is None else "pending")
+        contradicted_status = "active" if found is None else "pending"
+        if location.get("status") == contradicted_status:
+            self._own.misses += 1
         return found
 
     async def for_zone(self, key: str) -> Data | None:
@@ -98,15 +104,17 @@ class Reader:
         """
         problem: Unavailable | None = None
         known = self._known(key)
-        for name in self._own.by_speed() if known else ():
-            try:
-                if (found := await self._in_store(name, known, None)) is not None:
-                    return found
-            except Unavailable as error:
-                problem = error
-        if known and problem is None and owners.owner(self._store.committed(), known):
-            self._own.misses += 1
-        if (found := await self._cached(await self._cache.find(key))) is None and problem is not None:
+        if known:
+            for name in self._own.by_speed():
+                try:
+                    if (found := await self._in_store(name, known, None)) is not None:
+                        return found
+                except Unavailable as error:
+                    problem = error
+            if problem is None and owners.owner(self._store.committed(), known):
+                self._own.misses += 1
+        found = await self._cached(await self._cache.find(key))
+        if found is None and problem is not None:
             raise problem
         return found
 

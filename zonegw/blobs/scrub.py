@@ -131,9 +131,12 @@ class Scrub:
 
     async def _recheck(self, step: Recheck) -> None:
         self._own.rechecks += 1
-        self._own.remote_rechecks += step.remote or step.scrub
-        self._shared.is_wanted |= step.scrub
-        for store in manifests.usage(self._store.read()) if step.scrub else ():
+        if step.remote or step.scrub:
+            self._own.remote_rechecks += 1
+        if not step.scrub:
+            return
+        self._shared.is_wanted = True
+        for store in manifests.usage(self._store.read()):
             with self._store.transaction() as txn:  # a full pass finds missing packs
                 manifests.want_pass(txn, store)
 
@@ -201,11 +204,16 @@ class Scrub:
         rate = 0.0
         is_known = False
         for position in map(_Pass.position, self._own_passes()):
-            if "read_bytes" in position and (age_us := self._now_us() - position["began_us"]) > 0:
-                is_running = position["after"] is not None
-                read_bytes += position["read_bytes"] * is_running
-                rate += position["read_bytes"] * 1e6 / (age_us if is_running else self._period_us)
-                is_known |= is_running and age_us > _MEASURED_PART * self._period_us
+            if "read_bytes" not in position:
+                continue
+            age_us = self._now_us() - position["began_us"]
+            if age_us <= 0:
+                continue
+            is_running = position["after"] is not None
+            rate += position["read_bytes"] * 1e6 / (age_us if is_running else self._period_us)
+            if is_running:
+                read_bytes += position["read_bytes"]
+                is_known |= age_us > _MEASURED_PART * self._period_us
         return read_bytes, rate if is_known else math.inf
 
     # Tasks.
@@ -231,7 +239,8 @@ class Scrub:
                 await self._go_on(over, position)
             elif over.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
                 over.is_wanted = False
-                await over.save(position := self._begun(over, position))
+                position = self._begun(over, position)
+                await over.save(position)
                 await self._go_on(over, position)
 
     def _begun(self, over: _Pass, last: _Position) -> _Position:
@@ -252,8 +261,10 @@ class Scrub:
         position["gapless"] = {one: gapless[one] for one in over.stores if gapless.get(one) == position["began_us"]}
         while (key := owners.next_key(self._store.committed(), after)) is not None:
             await self._pace(position, LOOK_BYTES)
-            for store in over.stores if keys.is_valid(key) else ():
-                await self._insist(over, position, store, key, partial(self._check_whole, Copy(store, key), position))
+            if keys.is_valid(key):
+                for store in over.stores:
+                    check = partial(self._check_whole, Copy(store, key), position)
+                    await self._insist(over, position, store, key, check)
             after = key
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
@@ -265,12 +276,14 @@ class Scrub:
         }
         if self._store.is_writable:
             await self._check_listed(over, position)
-        for key in list(self._checks.cache.files()) if over is self._disks else ():
-            with _attempt(f"the check of data {key}"):
-                await self._check_whole(Copy(CACHE, key), position)
+        if over is self._disks:
+            for key in list(self._checks.cache.files()):
+                with _attempt(f"the check of data {key}"):
+                    await self._check_whole(Copy(CACHE, key), position)
         for files in self._own.files():
-            for key in sorted(files.damaged) if files.name in over.stores else ():
-                await self._acquit(files, key)
+            if files.name in over.stores:
+                for key in sorted(files.damaged):
+                    await self._acquit(files, key)
         if position.get("knows_keys"):
             position["verified_us"] = position.get("verified_us", {}) | position["gapless"]
         await over.save(position | {"after": None, "ended_us": self._now_us()})
@@ -293,7 +306,8 @@ class Scrub:
             if store not in position["gapless"] or left_s <= 0 or over.is_wanted:
                 position["gapless"].pop(store, None)
                 return
-            await asyncio.sleep(pause_s := min(backoff.next_s(), left_s))
+            pause_s = min(backoff.next_s(), left_s)
+            await asyncio.sleep(pause_s)
             left_s -= pause_s
 
     async def _require_mounted(self, store: str) -> None:
@@ -340,8 +354,10 @@ class Scrub:
     async def _check_container(self, store: str, copy: pack_store.Copy) -> None:
         """Verify one pack or manifest. If it is corrupt, record that durably at the leader before returning."""
         with suppress(NotFound):
-            if (index := await copy.verified_index()) is None or index.lost:
-                self._own.pack_stores[store].suspect(container := layout.id_of(copy.name))
+            index = await copy.verified_index()
+            if index is None or index.lost:
+                container = layout.id_of(copy.name)
+                self._own.pack_stores[store].suspect(container)
                 logger.warning("%s in store %s is corrupt or lacks chunks", copy.name, store)
                 await self._ask(NoteSuspects(store, [container]))
             self._checks.findings.checked_bytes += copy.size
@@ -390,7 +406,8 @@ class Scrub:
         while True:
             await asyncio.sleep(LOOK_S)
             while queued:
-                await self._check(copy := next(iter(queued)))
+                copy = next(iter(queued))
+                await self._check(copy)
                 del queued[copy]
 
     async def _replace_damaged(self) -> None:
@@ -416,7 +433,10 @@ class Scrub:
     async def _replace(self, files: FilesystemStore, key: str) -> None:
         with _attempt(f"the repair of data {key}"):
             sha512 = self._checks.expected(Copy(files.name, key))
-            if sha512 is None or (good := await self._own.find_elsewhere(files.name, key)) is None:
+            if sha512 is None:
+                return
+            good = await self._own.find_elsewhere(files.name, key)
+            if good is None:
                 return
             async with aclosing(good.whole(self._store.limits.data_chunk_bytes)) as body:
                 await files.write(key, Expected(key, good.size, sha512, None, ()).verified(body), good.size)

@@ -102,7 +102,8 @@ class Throughput:
 
     @property
     def problem(self) -> str | None:
-        (needed, present), rules = self._rates(), self._rules
+        needed, present = self._rates()
+        rules = self._rules
         if needed <= present:
             return None
         needs = f"the scrub needs {needed} bytes/s to read all data within scrub.period_h ({rules.period_h:g} h)"
@@ -128,19 +129,24 @@ class Throughput:
         passes = self._scrub.stores_by_pass()
         stores = {store for some in passes for store in some}
         files = {one.name: one.used_bytes for one in self._own.files()}
-        while key := owners.next_key(rows := db.store.committed(), key) or "":
+        while True:
+            rows = db.store.committed()
+            key = owners.next_key(rows, key) or ""
+            if not key:
+                break
             with skipped(f"the size of data {key}"):
                 if (row := manifests.get(rows, key)) is None:
                     places = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
                     sizes.update({at["store"]: at["size"] or 0 for at in places if at["key"] == key})
                 elif row.is_listed and row.store in stores and db.store.is_writable:
                     latest[row.family] = max(latest.get(row.family, (0, 0)), (row.serial, row.size or 0))
-            if (count := count + 1) % _KEYS_AT_ONCE == 0:
+            count += 1
+            if count % _KEYS_AT_ONCE == 0:
                 await asyncio.sleep(0)
         usage = manifests.usage(rows)
         sizes.update({store: totals.stored_bytes for store, totals in usage.items()})
         # A file store's usage omits adopted files, and a gateway of a group has only some of the zone's files.
-        stored = sum(max(files.get(store, 0), sizes[store] * self._own.is_shared(store)) for store in stores)
+        stored = sum(max(files.get(store, 0), sizes[store] if self._own.is_shared(store) else 0) for store in stores)
         # A manifest and its image's last pack may be smaller than the minimum that the scrub charges per object.
         looks = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
         return stored + sum(size for _, size in latest.values()) + looks * scrub.LOOK_BYTES + self._cache.used_bytes

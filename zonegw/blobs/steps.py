@@ -62,7 +62,8 @@ class Steps:
         self.kinds: dict[str, type[Step[Any]]] = {}
 
     def add(self, *parts: Part) -> None:
-        self._handlers = {**self._handlers, **{kind: take for part in parts for kind, take in part.handlers().items()}}
+        added = {kind: handler for part in parts for kind, handler in part.handlers().items()}
+        self._handlers = {**self._handlers, **added}
         self.kinds = {kind.__name__: kind for kind in self._handlers}
 
     async def take(self, step: Step[Result], /) -> Result:

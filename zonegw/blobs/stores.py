@@ -58,9 +58,11 @@ class OwnStores:
         self._part_memory = PartMemory(config.limits, config.data_dir)
         self.checks = StoreChecks(self._stores.values(), config.limits)
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has received.
-        self.shortfalls = self.rechecks = 0
+        self.shortfalls = 0
+        self.rechecks = 0
         # The same two counts for reads that contradict the catalogue. Only these cause a search of remote stores.
-        self.misses = self.remote_rechecks = 0
+        self.misses = 0
+        self.remote_rechecks = 0
         self.scratch = config.data_dir
         self._wait_max_s = config.limits.upload_wait_max_s
         self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
@@ -196,7 +198,8 @@ class OwnStores:
     async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[Known | None]:
         """Yield an index of the chunks in the store `name` that `image` may reuse, or None if there are none."""
         rows = self._rows if self.may_have_manifests(name) else None
-        if rows is None or not (parents := parents_of(rows(), self.zone, name, image)):
+        parents = [] if rows is None else parents_of(rows(), self.zone, name, image)
+        if rows is None or not parents:
             yield None
             return
 
@@ -270,8 +273,9 @@ class OwnStores:
         """Return the size of the data under each key in `wanted`, or None for missing data. Raises DataUnavailable."""
         sizes = await self._whole_sizes(store, wanted)
         for place, key in enumerate(wanted):
-            if sizes[place] is None and (found := await self._find_chunked(store.name, key, None)) is not None:
-                sizes[place] = found.size
+            if sizes[place] is None:
+                found = await self._find_chunked(store.name, key, None)
+                sizes[place] = None if found is None else found.size
         return sizes
 
     async def _whole_sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
@@ -288,8 +292,11 @@ class OwnStores:
         Returns None only if no gateway of the zone has them, with the expected `size` if that is given.
         """
         problem: DataUnavailable | None = None
-        forms = [self._find_whole, self._find_chunked]
-        for find in reversed(forms) if self._is_chunked(name, key) else forms:
+        if self._is_chunked(name, key):
+            forms = [self._find_chunked, self._find_whole]
+        else:
+            forms = [self._find_whole, self._find_chunked]
+        for find in forms:
             try:
                 if (found := await find(name, key, size)) is not None:
                     return found
@@ -304,7 +311,8 @@ class OwnStores:
     async def _find_chunked(self, name: str, key: str, size: int | None) -> Data | None:
         if not is_key(key) or not self.may_have_manifests(name):
             return None
-        if self._rows is not None and (row := manifests.get(self._rows(), key)) is not None and row.is_deleted:
+        row = None if self._rows is None else manifests.get(self._rows(), key)
+        if row is not None and row.is_deleted:
             return None
         manifest = await Manifest.open(self.pack_stores[name], key)
         return None if manifest is None or size not in (None, manifest.size) else Data.in_chunks(manifest)
@@ -327,9 +335,10 @@ class OwnStores:
         store = self.get(name)
         named = keys.name_of(key)
         there = await store.size(named)
-        if there is None or size not in (None, there):
-            if there is not None:
-                logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
+        if there is None:
+            return None
+        if size not in (None, there):
+            logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
             return None
         if isinstance(store, FilesystemStore):
             return Data.in_file(store.file(named), there)

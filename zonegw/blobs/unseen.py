@@ -86,7 +86,8 @@ class Unseen:
 
     async def _ask_all(self) -> None:
         if self._rechecks != self._own.rechecks or not self.homes:
-            self._looked_for, self._rechecks = set(), self._own.rechecks
+            self._looked_for = set()
+            self._rechecks = self._own.rechecks
         after = b""
         homes = Counter[str | None]()
         while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
@@ -130,12 +131,17 @@ class Unseen:
         Return the deletion status, the image with updated location statuses, and whether it now belongs to tenants that
         this zone doesn't serve.
         """
-        status: DeletionStatus = (
-            "live" if answer["standing"] == "live" else "deleted" if answer["number"] else "unknown"
-        )
+        status: DeletionStatus
+        if answer["standing"] == "live":
+            status = "live"
+        elif answer["number"]:
+            status = "deleted"
+        else:
+            status = "unknown"
         uuid = image["uuid"]
         read = self._store.committed()
-        if (row := row_of(read, uuid)) is None or status == "deleted":
+        row = row_of(read, uuid)
+        if row is None or status == "deleted":
             return status, image, False
         registered = row["registered"]
         # An offer would make a prefetched copy permanent. That is right only if its home zone is gone.

@@ -94,7 +94,10 @@ class CachedImages:
     def fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
         """Record that the image's data are now cached under `key`. The image must have no other cached data."""
         image = self._known(uuid, size)
-        image.key, image.sha512, image.md5, image.since_us = key, sha512, md5, self._now_us()
+        image.key = key
+        image.sha512 = sha512
+        image.md5 = md5
+        image.since_us = self._now_us()
         self._by_key[key] = image
         self._save(image)
 
@@ -151,9 +154,10 @@ class CachedImages:
     def _save(self, image: CachedImage) -> None:
         """Persist the record, or delete it if the image is neither cached, pinned, prefetched nor queued."""
         if image.key is None and image.pinned is None and not image.prefetched and not image.asked:
-            return self.forget(image.uuid)
+            self.forget(image.uuid)
+            return
         row = {name: getattr(image, name) for name in CachedImage.__slots__}
-        return self._store.when_ready(partial(self._write, image.uuid, row))  # a download must not wait for a commit
+        self._store.when_ready(partial(self._write, image.uuid, row))  # a download must not wait for a commit
 
     def _write(self, uuid: str, row: dict[str, Any] | None) -> None:
         with self._store.transaction() as txn:

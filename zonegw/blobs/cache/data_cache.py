@@ -57,7 +57,8 @@ class DataCache:
         images.found(self._files.keys())
         self._hits: Counter[str] = Counter()
         # The `version` changes with the set of files.
-        self.misses = self.version = 0
+        self.version = 0
+        self.misses = 0
         # Wakes the prefetch.
         self.scan_due = asyncio.Event()
         self._fetch_listeners: list[Callable[[str, int, bool], None]] = []
@@ -119,7 +120,9 @@ class DataCache:
         known = self._images.of(key)
         if key not in self._files or known is None:
             return False
-        return known.sha512 == sha512 if sha512 else uuid in (None, known.uuid) and md5 in (None, known.md5)
+        if sha512:
+            return known.sha512 == sha512
+        return uuid in (None, known.uuid) and md5 in (None, known.md5)
 
     # Reading.
 
@@ -182,7 +185,8 @@ class DataCache:
         """
         if (path := self.path(key)) is not None:
             return self._use(path)
-        return await siblings.find(key) if (siblings := self._receiver.siblings) else None
+        siblings = self._receiver.siblings
+        return await siblings.find(key) if siblings else None
 
     def _under_way(self, expected: Expected) -> Fetch | None:
         running = (self._fetches[copy.key] for copy in expected.copies if copy.key in self._fetches)
@@ -287,7 +291,8 @@ class DataCache:
 
     def rename(self, key: str, new_key: str) -> None:
         """Move cached data to `new_key`, because their location was replaced by another. Raises OSError."""
-        if (known := self._images.of(key)) is not None and new_key not in self._files and self.path(key):
+        known = self._images.of(key)
+        if known is not None and new_key not in self._files and self.path(key):
             (self._directory / key).rename(self._directory / new_key)
             self._files[new_key] = self._files.pop(key)
             self._images.evicted(key)
@@ -416,13 +421,14 @@ class DataCache:
         Clients that read them keep their open descriptor."""
         key = fetch.expected.key
         if not self._images.has_data(fetch.uuid, key):
-            return fetch.part.path.unlink()
+            fetch.part.path.unlink()
+            return
         if (known := self._images.get(fetch.uuid)) is not None and known.key is not None:
             self.evict(known.key)
         fetch.part.path.rename(self._directory / key)
         self._files[key] = fetch.size
         self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
-        return self._changed()
+        self._changed()
 
     async def take(self, expected: Expected, body: AsyncIterator[bytes]) -> None:
         """Cache a pinned image's data from an operator's upload, and cancel a running prefetch of them.
@@ -444,8 +450,11 @@ class DataCache:
             remove(fetch.part.path)
             raise
         fetch.file.close()
-        if (running := self._fetches.get(expected.key)) and running.has_begun and not running.progress.wanted:
-            tasks = [task for task in self._tasks if task.get_name() == f"fetch {expected.key}" and task.cancel()]
+        running = self._fetches.get(expected.key)
+        if running and running.has_begun and not running.progress.wanted:
+            tasks = [task for task in self._tasks if task.get_name() == f"fetch {expected.key}" and not task.done()]
+            for task in tasks:
+                task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         self._drop_part(expected.uuid)
 

@@ -145,6 +145,6 @@ async def _counted(progress: Progress, body: AsyncGenerator[bytes]) -> AsyncGene
         async for piece in body:
             if progress.offset + len(piece) > progress.expected.size:
                 raise DataUnavailable("another gateway sent more bytes than the image has")
-            progress.offset = progress.offset + len(piece)
+            progress.offset += len(piece)
             progress.has_begun = True
             yield piece

@@ -82,7 +82,8 @@ class Fetch:
         self.file.seek(self.file.truncate(part.synced))
         self.received = self.resumed_at = part.synced
         self.progress = Progress(expected, part.synced)
-        self.has_begun = self.verified = False
+        self.has_begun = False
+        self.verified = False
         self.error: Exception | None = None
         self._disk = disk
         self._lane = disk.lane()

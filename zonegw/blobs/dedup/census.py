@@ -61,7 +61,8 @@ class Census:
 
     def _mark(self, used: dict[bytes, Slots]) -> None:
         for pack, slots in used.items():
-            if slots & ~(live := self._live(pack)):
+            live = self._live(pack)
+            if slots & ~live:
                 self._tables.run("REPLACE INTO packs VALUES (?, ?)", pack, f"{live | slots:x}")
 
     def _live(self, pack: bytes) -> Slots:

@@ -90,10 +90,12 @@ def chunks_in(data: bytes, start: int, *, is_last: bool) -> Iterator[Chunk]:
     view = memoryview(data)
     while start < len(data):
         if data.startswith(_EMPTY, start):  # the cutter finds no boundary in zeros
-            yield Chunk(ZEROS, CHUNK_MAX_BYTES, view[start : (start := start + CHUNK_MAX_BYTES)])
+            yield Chunk(ZEROS, CHUNK_MAX_BYTES, view[start : start + CHUNK_MAX_BYTES])
+            start += CHUNK_MAX_BYTES
             continue
         for found in _tools.cutter.cut_buf(view[start:]):
-            if (start := start + found.length) == len(data) and not is_last:
+            start += found.length
+            if start == len(data) and not is_last:
                 return
             if _EMPTY.startswith(found.data):
                 yield Chunk(ZEROS, found.length, found.data)

@@ -50,7 +50,8 @@ class FullPass:
         return False
 
     def _is_known(self, rows: Txn, container: bytes) -> bool:
-        row = manifests.get(rows, (upload := layout.upload_of(container)).hex())
+        upload = layout.upload_of(container)
+        row = manifests.get(rows, upload.hex())
         if not layout.is_pack(container):
             return row is not None and (row.size is not None or row.is_deleted)
         is_marked = (marks.has(rows, self._name, container) for marks in (DUE, DEFERRED))
@@ -141,10 +142,12 @@ class FullPass:
             if not pack.live or len(pack.sizes) != 1 or any(one.has(rows, name, pack.id) for one in (DUE, DEFERRED))
         ]
         size = sum(size for pack in known for size in pack.sizes.values())
-        for some in in_groups(() if self._sweep.unreadable else chosen):
+        if self._sweep.unreadable:
+            return size
+        for some in in_groups(chosen):
             await self._pace(len(some))
             await self._sweep.tend(some)
-        for some in in_groups(() if self._sweep.unreadable else strays):
+        for some in in_groups(strays):
             await self._pace(len(some))
             size -= await self._sweep.tend(some)
         return size
@@ -166,4 +169,5 @@ class FullPass:
 
 def _owned(txn: Txn, after: str) -> Iterator[str]:
     while (key := owners.next_key(txn, after)) is not None:
-        yield (after := key)
+        after = key
+        yield key

@@ -26,7 +26,8 @@ async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> i
     content = f"{slots:x}"
     with store.database.transaction() as txn:
         reserved, reserved_for = txn.row("meta", _key(store, pack)) or (0, content)
-        generation: int = min(max(lowest, reserved + (reserved_for != content)), _LAST)
+        first_usable = reserved if reserved_for == content else reserved + 1
+        generation: int = min(max(lowest, first_usable), _LAST)
         if generation < _LAST:
             txn.put_row("meta", _key(store, pack), [generation, content])
         elif slots != COMPLETE:

@@ -92,11 +92,14 @@ class Known:
         self._trusted: set[Manifest] = set()
         # The keys of the parents, and of the relatives that were refused.
         self._tried: set[str] = set()
-        self._relatives_count = self._adoptions_left = 0
+        self._relatives_count = 0
+        self._adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
         # For each pack that is not trusted, the slots that can be read; None until the pack is verified.
         self._readable: dict[bytes, Slots | None] = {}
-        self._position = self._spans = self._searchable = 0
+        self._position = 0
+        self._spans = 0
+        self._searchable = 0
 
     async def add_parent(self, key: str) -> None:
         self._tried.add(key)
@@ -112,7 +115,8 @@ class Known:
     # Relatives.
 
     async def learn_relatives(self) -> None:
-        if callable(candidates := self._relatives.candidates if self._relatives else ()):
+        candidates = self._relatives.candidates if self._relatives else ()
+        if callable(candidates):
             self._adoptions_left = _ADOPTIONS_MAX
         else:
             for entries in candidates:
@@ -138,7 +142,10 @@ class Known:
         Return whether one was added.
         """
         unknown = [part.digest for part in parts if not isinstance(part, Span)]
-        while self._relatives and self._adoptions_left and (relative := await self._closest(self._relatives, unknown)):
+        while self._relatives and self._adoptions_left:
+            relative = await self._closest(self._relatives, unknown)
+            if relative is None:
+                break
             self._adoptions_left -= 1
             uuid, key = relative
             self._tried.add(key)
@@ -187,7 +194,8 @@ class Known:
             for pack, index in zip(some, indexes, strict=True):
                 listed = self._listed.pop(pack, 0)
                 self._listed[pack] = -1 if index is None else listed | used[pack]
-                new += [] if index is None else [(pack, index, used[pack] & ~listed)]
+                if index is not None:
+                    new.append((pack, index, used[pack] & ~listed))
                 if not is_trusted or (self._trust is not None and self._trust.suspects(pack)):
                     self._readable.setdefault(pack, None)
             await on_disk(self._list, new)
@@ -204,7 +212,8 @@ class Known:
                 self._add_spans(pack, first, index.rows_of(first, end - first))
 
     def _add_spans(self, pack: bytes, first: int, rows: bytes) -> None:
-        for at in range(0, len(rows), size := _SPAN_SLOTS * ROW.size):
+        size = _SPAN_SLOTS * ROW.size
+        for at in range(0, len(rows), size):
             self._spans += 1
             values = self._spans, pack, first + at // ROW.size, rows[at : at + size]
             self._tables.run("INSERT INTO spans VALUES (?, ?, ?, ?)", *values)
@@ -224,15 +233,17 @@ class Known:
         self._make_searchable("REPLACE")
 
     def _find(self, digests: set[bytes]) -> dict[bytes, Span]:
+        if not self._searchable:
+            return {}
         found = {}
         prefixes = b"".join(digest[:_PREFIX_BYTES] for digest in digests)
-        for row in self._tables.run(_FIND, prefixes, _PREFIX_BYTES) if self._searchable else ():
+        for row in self._tables.run(_FIND, prefixes, _PREFIX_BYTES):
             span = Span.of(*row)
             for digest in digests.intersection(span.digests):
                 first = span.digests.index(digest)
                 end = len(span.digests)
                 if (readable := self._readable.get(span.pack)) is not None:
-                    end = next((at for at in range(first, end) if not readable >> span.first + at & 1), end)
+                    end = next((at for at in range(first, end) if not (readable >> (span.first + at)) & 1), end)
                 if first < end:
                     found[digest] = span.part(first, end)
         return found
@@ -288,7 +299,10 @@ class Known:
         parts = await on_disk(self.parts, Entries(entries))
         while await self._adopt(parts):
             parts = await on_disk(self.parts, Entries(entries))
-        return [isinstance(part, Span) for part in parts for _ in (part.sizes if isinstance(part, Span) else [0])]
+        are_known: list[bool] = []
+        for part in parts:
+            are_known += [True] * len(part.sizes) if isinstance(part, Span) else [False]
+        return are_known
 
     async def read(self, entries: Sequence[Entry]) -> list[bytes | None]:
         """Return the verified data of each chunk, or None for a chunk that is not indexed or can't be read now."""

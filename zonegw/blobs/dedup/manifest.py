@@ -101,7 +101,8 @@ class Manifest:
 
     async def _span(self, run: Run, offset: int, gaps: list[Gap] | None) -> Span:
         if run.pack != HOLE:
-            span = _span_in(index := await self._pack_store.index(run.pack), run)
+            index = await self._pack_store.index(run.pack)
+            span = _span_in(index, run)
             if span is None and index is not None:  # the index may be that of a partly repaired generation
                 slots = layout.consecutive(run.first, run.slots)
                 span = _span_in(await self._pack_store.index_with(run.pack, slots), run)
@@ -135,7 +136,7 @@ class Manifest:
                 last = min(bisect_left(offsets, min(end, position + room)), len(span.sizes))
                 window.append(_Placed(offsets[first], span.part(first, last), position, min(end, offsets[last])))
                 position = offsets[last]
-                room = room - (offsets[last] - offsets[first])
+                room -= offsets[last] - offsets[first]
                 if room <= 0:
                     yield window
                     await asyncio.sleep(0)
@@ -215,7 +216,10 @@ def _span_in(index: layout.Index | None, run: Run) -> Span | None:
 def _first(chunks: deque[bytes], size: int) -> bytes:
     """Remove the first chunk from `chunks`, and as many more as fit into `size` bytes, and return them joined."""
     taken = [chunks.popleft()]
-    while chunks and (size := size - len(taken[-1])) >= len(chunks[0]):
+    while chunks:
+        size -= len(taken[-1])
+        if size < len(chunks[0]):
+            break
         taken.append(chunks.popleft())
     return b"".join(taken)
 

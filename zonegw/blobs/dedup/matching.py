@@ -95,11 +95,14 @@ def parts_of(source: Source, find: Find) -> list[Part]:
         found = find(wanted) if wanted else {}
         span = None
         for chunk in chunks:
-            if (span := found.get(chunk.digest)) and span.sizes[0] != chunk.size:  # another zone's list is wrong
+            span = found.get(chunk.digest)
+            if span and span.sizes[0] != chunk.size:  # another zone's list is wrong
                 span = None
             parts.append(chunk if span is None else span.part(0, 1))
-        if span is not None and (same := source.skip(span.part(1))):
-            parts[-1], at_once = span.part(0, 1 + same), 1
+        same = 0 if span is None else source.skip(span.part(1))
+        if span is not None and same:
+            parts[-1] = span.part(0, 1 + same)
+            at_once = 1
         elif wanted:
             at_once = min(2 * at_once, _AT_ONCE_MAX)
     return parts

@@ -42,7 +42,8 @@ class Directory:
 
     async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         for entry in self._path.iterdir():
-            for file in entry.iterdir() if len(entry.name) == 2 and entry.is_dir() else [entry]:
+            files = entry.iterdir() if len(entry.name) == 2 and entry.is_dir() else [entry]
+            for file in files:
                 if file.name.startswith(prefix):
                     yield file.name, 0, 0.0
 
@@ -61,7 +62,10 @@ async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
     keys = set()
     for place in pack_store.places():
         async for name, _, _ in place.names():
-            if is_container(name) and not layout.is_pack(container := layout.id_of(name)):
+            if not is_container(name):
+                continue
+            container = layout.id_of(name)
+            if not layout.is_pack(container):
                 keys.add(container.hex())
     found: dict[str, Manifest | None] = {}
     for some in in_groups(sorted(keys), _AT_ONCE):

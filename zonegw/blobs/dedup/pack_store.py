@@ -121,7 +121,8 @@ class PackStore:
         # Whether the zone's database has been compared with the store's objects. Until then it may be an older copy.
         self.is_accounted = False
         # The numbers of running transfers, which share memory budgets.
-        self.readers = self.writers = 0
+        self.readers = 0
+        self.writers = 0
         self._kept: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
         self._kept_bytes = 0
         self._reads = asyncio.Semaphore(_READS_MAX)
@@ -170,8 +171,10 @@ class PackStore:
         perhaps in a backend that the search has already passed.
         """
         found = await self._search_once(container, use)
-        if found is None and layout.is_pack(container) and (found := await self._search_once(container, use)) is None:
-            self.suspect(container)
+        if found is None and layout.is_pack(container):
+            found = await self._search_once(container, use)
+            if found is None:
+                self.suspect(container)
         return found
 
     async def _search_once(self, container: bytes, use: Callable[[Copy], Awaitable[Result | None]]) -> Result | None:
@@ -180,7 +183,10 @@ class PackStore:
             for name in layout.names_of(container):
                 try:
                     size = await place.size(name)
-                    if size is not None and (found := await use(Copy(place, name, size))) is not None:
+                    if size is None:
+                        continue
+                    found = await use(Copy(place, name, size))
+                    if found is not None:
                         return found
                 except NotFound:
                     continue
@@ -207,14 +213,16 @@ class PackStore:
         """Read and return an index of `pack` that lists a chunk in each of these slots; None if no copy has one."""
 
         async def complete(copy: Copy) -> Index | None:
-            return None if slots & ~(index := await self._open(copy)).listed else index
+            index = await self._open(copy)
+            return None if slots & ~index.listed else index
 
         return await self._search(pack, complete)
 
     async def _open(self, copy: Copy) -> Index:
         async with self._reads:
             index = await copy.index()
-        self._forget(container := layout.id_of(copy.name))
+        container = layout.id_of(copy.name)
+        self._forget(container)
         self._kept[container] = copy, index
         self._kept_bytes += _memory_bytes(index)
         while self._kept_bytes > _KEPT_MAX_BYTES:

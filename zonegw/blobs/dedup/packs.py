@@ -68,7 +68,9 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
     size = 0
     kept = None
     generation = None
-    sizes = pack.sizes or ({} if pack.live else await _sizes(pack_store, pack.id))
+    sizes = pack.sizes
+    if not sizes and not pack.live:
+        sizes = await _sizes(pack_store, pack.id)
     index = await pack_store.index_with(pack.id, pack.live) if sizes or pack.live else None
     if index is not None and not store.has_written(index.description):
         return 0
@@ -77,7 +79,8 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
             raise Damaged(f"pack {pack.id.hex()} has no index of its live chunks")
         if len(sizes) < 2 and not is_damaged and not await in_thread(_is_wasteful, index, pack.live, 0):
             return 0
-        if not (sizes := sizes or await _sizes(pack_store, pack.id)):
+        sizes = sizes or await _sizes(pack_store, pack.id)
+        if not sizes:
             raise Damaged(f"pack {pack.id.hex()} is missing")
         names = layout.names_of(pack.id)
         if len(sizes) == 1 and not is_damaged and not _is_wasteful(index, pack.live, names.index(max(sizes))):
@@ -85,7 +88,9 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
         with closing(Draft(store.directory, pack.id)) as draft:
             await _fill(pack_store, draft, await in_thread(_entries, index, pack.live), pack.live, {})
             # Of two generations, the later one is written again: an interrupted write may have left too few copies.
-            lowest = names.index(max(sizes)) + (len(sizes) == 1)
+            lowest = names.index(max(sizes))
+            if len(sizes) == 1:
+                lowest += 1
             generation = await generations.reserve(store, pack.id, lowest, COMPLETE)
             size = await _write(store, draft, generation)
             kept = names[generation]
@@ -141,7 +146,7 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
     with closing(Draft(store.directory, pack)) as draft:
         await _fill(pack_store, draft, rows, slots, brought)
         # A complete repair skips the name of a partial one whose reservation is lost, or that had none (release 0.3.0).
-        lowest = names.index(max(sizes)) + 1 + is_complete
+        lowest = names.index(max(sizes)) + (2 if is_complete else 1)
         generation = await generations.reserve(store, pack, lowest, COMPLETE if is_complete else slots)
         if not is_complete and names[generation] in await _sizes(pack_store, pack):  # a sweep was faster
             return 0
@@ -182,7 +187,8 @@ async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
     copies = [(copy, await copy.verified_index()) for copy in await pack_store.copies(container)]
     intact = {copy.name: copy for copy, index in copies if index is not None}
     for copy, index in copies:
-        if index is None and (good := intact.get(copy.name)) is not None:
+        if index is None and copy.name in intact:
+            good = intact[copy.name]
             async with aclosing(good.pieces(0, good.size)) as body:
                 await copy.place.write(copy.name, body, good.size)
             logger.warning("a damaged copy of %s is replaced by a good one", copy.name)

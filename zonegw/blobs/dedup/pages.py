@@ -21,7 +21,9 @@ class Pages:
         self.draft = draft
         self.ends: list[int] = []
         self._page = bytearray()
-        self._page_start = self._run_start = self._end = 0
+        self._page_start = 0
+        self._run_start = 0
+        self._end = 0
         self._pack = HOLE
         self._first = 0
         self._slots = 0
@@ -53,10 +55,14 @@ class Pages:
     def end_run(self, ends_page: bool = False) -> None:
         if self._end > self._run_start:
             self._page += RUN.pack(self._pack, self._first, self._slots, self._end - self._run_start)
-            self._run_start, self._first, self._slots = self._end, self._first + self._slots, 0
+            self._run_start = self._end
+            self._first += self._slots
+            self._slots = 0
         is_full = len(self._page) >= PAGE_RUNS * RUN.size or self._end - self._page_start >= _PAGE_BYTES
         if self._page and (ends_page or is_full):
-            page, self._page, self._page_start = bytes(self._page), bytearray(), self._end
+            page = bytes(self._page)
+            self._page = bytearray()
+            self._page_start = self._end
             self.draft.add(blake3(page).digest(), len(page), compress(page))
             self.ends.append(self._end)
 

@@ -87,7 +87,9 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
         for found in islice(series.around(read, in_series, image["created_at"]), _SEARCHED_MAX):
             if may_build_on(read, zone, store, owner, *found):
                 chosen.append(found)
-                if not (count := count - (not _is_lost(read, owner, *found))):
+                if not _is_lost(read, owner, *found):
+                    count -= 1
+                if not count:
                     break
         return chosen
 
@@ -95,22 +97,22 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
     base: list[str] = []
     with suppress(ValueError):  # no UUID
         base = _stored(read, zone, store, owner, base_ref)
-    if (server := server_disks.lineage(properties)) and (
-        near := nearest(_OF_SERVER, series.name(store, owner, server))
-    ):
+    server = server_disks.lineage(properties)
+    near = nearest(_OF_SERVER, series.name(store, owner, server)) if server else []
+    if near:
         last = _usable(read, near[0][0], owner)
-        if (
-            last is not None
-            and last["properties"].get("base_image_ref") == base_ref
-            and not _is_lost(read, owner, *near[0])
-        ):
+        has_same_base = last is not None and last["properties"].get("base_image_ref") == base_ref
+        if has_same_base and not _is_lost(read, owner, *near[0]):
             base = []
     else:
-        near = nearest(_OF_PROJECT, of_project := series.name(store, owner, None))
+        of_project = series.name(store, owner, None)
+        near = nearest(_OF_PROJECT, of_project)
         if not server and (name := image.get("name")):
             near += nearest(1, series.with_sample(samples.of_name(name), of_project))
-    begun = manifests.checkpoint(read, store, image["uuid"])
-    return list(dict.fromkeys(base + [key for _, key in near] + ([begun.key] if begun else [])))
+    keys = base + [key for _, key in near]
+    if checkpoint := manifests.checkpoint(read, store, image["uuid"]):
+        keys.append(checkpoint.key)
+    return list(dict.fromkeys(keys))
 
 
 def relatives_of(

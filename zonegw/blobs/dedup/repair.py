@@ -42,7 +42,9 @@ class Repair:
         self._store = store
         self._database = store.database
         self._name = store.name
-        self.damaged_copies = self.withheld = self.released = 0
+        self.damaged_copies = 0
+        self.withheld = 0
+        self.released = 0
         self.is_stale = False
         self._damage: dict[bytes, _Damage] = {}
         # By the key of each manifest that was read: the slots that it lacks, by container.
@@ -60,7 +62,8 @@ class Repair:
         families = {family for one in self._damage for family in self._families(one)}
         keys = {key for family in families for key in manifests.members(self._database.read(), family)}
         keys |= {one.hex() for one in self._damage if not layout.is_pack(one)}
-        keys |= {key async for key in self._store.marked(UNINDEXED)} if self._damage else set()
+        if self._damage:
+            keys |= {key async for key in self._store.marked(UNINDEXED)}
         keys |= set(filter(self._is_withheld, owners.damaged(self._database.read())))
         self._lacks = {key: self._lacks[key] for key in keys & self._lacks.keys()}
         async for read in self._store.manifests(sorted(keys - self._lacks.keys())):
@@ -80,7 +83,10 @@ class Repair:
         return users.families(self._database.read(), layout.upload_of(container)) if layout.is_pack(container) else ()
 
     async def _examine(self, suspects: list[bytes]) -> None:
-        now, is_stale, self.is_stale, before = time.monotonic(), self.is_stale, False, self._damage
+        now = time.monotonic()
+        is_stale = self.is_stale
+        self.is_stale = False
+        before = self._damage
         valid = {one: before[one] for one in suspects if one in before and before[one].valid_until > now}
         self._damage = {} if is_stale else valid
         if len(self._damage) < max(len(suspects), len(before)):
@@ -114,7 +120,8 @@ class Repair:
         If `cause` is None, clear such a mark.
         """
         rows = self._database.read()
-        if not (image := owners.owner(rows, key)) or not manifests.is_written(rows, self._name, key):
+        image = owners.owner(rows, key)
+        if not image or not manifests.is_written(rows, self._name, key):
             return
         if cause is not None and not owners.is_damaged(rows, key):
             with self._database.transaction() as txn:
@@ -169,19 +176,22 @@ class Repair:
                     wanted[entries[slot].digest].append((pack, slot))
         found = await self._find(latest, wanted) if wanted else {}
         lacked: dict[bytes, Slots] = {}
-        for lacks in self._lacks.values() if found else ():
-            layout.unite(lacked, lacks)
+        if found:
+            for lacks in self._lacks.values():
+                layout.unite(lacked, lacks)
         for pack, sources in found.items():
-            brought = {slot: data for slot, at in sources.items() for data in (await pack_store.chunks(*at)).values()}
+            brought = {}
+            for slot, source in sources.items():
+                for data in (await pack_store.chunks(*source)).values():
+                    brought[slot] = data
             try:
                 change = await packs.heal(self._store, pack, self._damage[pack].readable, brought, lacked.get(pack, 0))
             except Damaged:
                 change = 0
             with self._database.transaction() as txn:
                 manifests.count(txn, self._name, stored_bytes=change)
-            self.is_stale = self.is_stale or bool(
-                await packs.readable_of(pack_store, pack) ^ self._damage[pack].readable
-            )
+            if not self.is_stale:
+                self.is_stale = await packs.readable_of(pack_store, pack) != self._damage[pack].readable
         self._searched.add(latest)
 
     async def _find(
@@ -198,7 +208,8 @@ class Repair:
             for source, index in zip(some, await together(map(self._store.pack_store.index, some)), strict=True):
                 digests = () if index is None else Span.of(source, 0, index.rows).digests
                 for digest in wanted.keys() & digests:
-                    if used[source] >> (at := digests.index(digest)) & 1:
+                    at = digests.index(digest)
+                    if (used[source] >> at) & 1:
                         for pack, slot in wanted[digest]:
                             found[pack][slot] = source, [at]
         return found

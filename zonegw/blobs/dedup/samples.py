@@ -39,7 +39,7 @@ class Sampler:
     def add(self, pack: bytes, *digests: bytes) -> None:
         counts = self._counts.setdefault(upload_of(pack), [0, 1])
         before = counts[0]
-        counts[0] = counts[0] + len(digests)
+        counts[0] += len(digests)
         while (number := counts[1]) <= counts[0]:
             counts[1] += max(_GAP_MIN_CHUNKS, number // _GAP_DIVISOR)
             heapq.heappush(self._taken, (number, digests[number - before - 1][:SAMPLE_BYTES]))
@@ -70,7 +70,8 @@ class BuildSampler:
 
     def add(self, span: Span) -> None:
         for sample in eligible(span.digests):
-            for counts in (self._all, self._added) if upload_of(span.pack) == self._upload else (self._all,):
+            counters = (self._all, self._added) if upload_of(span.pack) == self._upload else (self._all,)
+            for counts in counters:
                 counts[0] += 1
                 if counts[0] == counts[1]:
                     counts[1] += max(1, counts[1] // _BUILD_GAP_DIVISOR)

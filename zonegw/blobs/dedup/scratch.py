@@ -65,7 +65,8 @@ class Draft:
 
     def __init__(self, directory: Path, container: bytes) -> None:
         self.id = container
-        self.slots = self.size = 0
+        self.slots = 0
+        self.size = 0
         self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=str(directory))  # noqa: SIM115
         self._rows = bytearray()
         self._payloads: list[bytes | memoryview] = []
@@ -100,7 +101,10 @@ class Draft:
         self.flush()
         self._file.seek(0)
         shutil.copyfileobj(self._file, other._file)
-        other.slots, other.size, other._rows, other._digest = self.slots, self.size, self._rows[:], self._digest.copy()
+        other.slots = self.slots
+        other.size = self.size
+        other._rows = self._rows[:]
+        other._digest = self._digest.copy()
 
     async def store(self, pack_store: PackStore, description: layout.Description, generation: int = 0) -> int:
         """Append index and trailer, write the object durably to the store, and return its size."""
@@ -109,9 +113,11 @@ class Draft:
         return self.size
 
     def _complete(self, description: layout.Description) -> None:
-        self.flush(in_memory=(in_memory := bool(self._held)))
+        in_memory = bool(self._held)
+        self.flush(in_memory=in_memory)
         description.payloads_blake3 = self._digest.hexdigest()
-        self._held.append(tail := layout.tail_of(description, bytes(self._rows)))
+        tail = layout.tail_of(description, bytes(self._rows))
+        self._held.append(tail)
         self.size += len(tail)
         self.flush(in_memory=in_memory)
         self._rows.clear()

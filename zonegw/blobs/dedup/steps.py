@@ -131,8 +131,10 @@ class ManifestSteps:
         description = Description(key, self._zone, step.store, image=arrival["uuid"])
         parents = []
         if (image := self._catalogue.get(self._store.read(), arrival["uuid"])) is not None:
-            description.name, description.owner = image["name"], image["owner"]
-            description.created_us, description.server = image["created_at"], server_disks.lineage(image["properties"])
+            description.name = image["name"]
+            description.owner = image["owner"]
+            description.created_us = image["created_at"]
+            description.server = server_disks.lineage(image["properties"])
             parents = parents_of(self._store.read(), self._zone, step.store, image)
         with self._store.transaction() as txn:
             entries = entries_of(description)
@@ -155,7 +157,9 @@ class ManifestSteps:
             manifests.written(txn, step.store, step.ticket.key, step.size, step.stored_bytes)
             if not manifests.is_written(txn, step.store, step.ticket.key):
                 raise LeaseLost
-            image, row = self._catalogue.get(txn, arrival["uuid"]), manifests.get(txn, key := step.ticket.key)
+            key = step.ticket.key
+            image = self._catalogue.get(txn, arrival["uuid"])
+            row = manifests.get(txn, key)
             assert row is not None
             index_build(txn, step.store, key, step.samples)
             if step.samples and image is not None and image["properties"].get("instance_uuid"):

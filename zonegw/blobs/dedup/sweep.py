@@ -79,7 +79,8 @@ class Sweep:
             if (last := await deletions.last_copies(batch)) is None:
                 return
             for key in batch:
-                if key in last and (read := await self._store.manifest(key)).description is not None:
+                read = await self._store.manifest(key) if key in last else None
+                if read is not None and read.description is not None:
                     with self._database.transaction() as txn:
                         deletions.keep_manifest(txn, key)
                     self.record(read)
@@ -97,14 +98,19 @@ class Sweep:
         self.is_waiting = False
         async with aclosing(self._store.marked(DELETED)) as keys:
             async for key in keys:
-                if (row := manifests.get(self._database.read(), key)) is None or not row.is_deleted:
+                row = manifests.get(self._database.read(), key)
+                if row is None or not row.is_deleted:
                     await self._store.mark([bytes.fromhex(key)], remove=DELETED)
-                elif key in pinned or key in (pinned := self._pinned()):
+                    continue
+                if key not in pinned:
+                    pinned = self._pinned()
+                if key in pinned:
                     self.is_waiting = True
-                else:
-                    await self._remove(await self._store.manifest(key))
-                    if (removals := removals + 1) == _REMOVALS_AT_ONCE:
-                        return True
+                    continue
+                await self._remove(await self._store.manifest(key))
+                removals += 1
+                if removals == _REMOVALS_AT_ONCE:
+                    return True
         return False
 
     async def _remove(self, first: Read) -> None:
@@ -122,7 +128,8 @@ class Sweep:
         unread = set() if first.description else {first.key}
         async for read in store.manifests(sorted(members.keys() - {first.key})):
             layout.unite(freed if read.key in gone else kept, read.used)
-            unread |= set() if read.description else {read.key}
+            if not read.description:
+                unread.add(read.key)
         dying = (
             pack for pack, slots in freed.items() if packs.has_shrunk(slots | kept.get(pack, 0), kept.get(pack, 0))
         )
@@ -143,16 +150,24 @@ class Sweep:
         database = self._database
         listed = dict[str, int]()
         row = manifests.get(database.read(), key) or manifests.Row(self._name)
-        for place in store.pack_store.places() if is_unread or row.size is None else ():
-            async with aclosing(place.names(key)) as names:
-                listed |= {name: size async for name, size, _ in names if is_container(name) and name.endswith(".pack")}
+        if is_unread or row.size is None:
+            for place in store.pack_store.places():
+                async with aclosing(place.names(key)) as names:
+                    listed |= {
+                        name: size async for name, size, _ in names if is_container(name) and name.endswith(".pack")
+                    }
         await store.mark(map(layout.id_of, listed), add=DUE)
         size = max((copy.size for copy in await store.pack_store.copies(bytes.fromhex(key))), default=0)
         await database.durable()
         await store.pack_store.delete(layout.names_of(bytes.fromhex(key))[0])
         with database.transaction() as txn:
             # Neither an unfinished upload nor a checkpoint was counted.
-            change = sum(listed.values()) if row.size is None else 0 if row.added_bytes == 0 else -size
+            if row.size is None:
+                change = sum(listed.values())
+            elif row.added_bytes == 0:
+                change = 0
+            else:
+                change = -size
             manifests.count(txn, self._name, stored_bytes=change)
             manifests.removed(txn, self._name, key)
             if (last := manifests.last_pass(txn, self._name)) is not None:
@@ -264,7 +279,8 @@ class Sweep:
             rows = self._database.read()
             is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in some)
             families = list(islice(users.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
-            if (row := manifests.get(rows, upload.hex())) and not (is_damaged and row.size and row.is_indexed):
+            row = manifests.get(rows, upload.hex())
+            if row and not (is_damaged and row.size and row.is_indexed):
                 await self._store.mark(some, remove=DUE)  # an upload uses all its chunks
             elif len(families) > _FAMILIES_MAX and not is_damaged:
                 await self._store.mark(some, add=DEFERRED, remove=DUE)

@@ -24,7 +24,10 @@ class Trust:
     def covers(self, key: str) -> bool:
         """Return whether all packs of this manifest were verified recently. If so, lower `verified_us` to that time."""
         row = manifests.get(self.rows(), key)
-        if row is None or (since_us := max(row.verified_us, self.scrubbed_us)) <= self.lately_us:
+        if row is None:
+            return False
+        since_us = max(row.verified_us, self.scrubbed_us)
+        if since_us <= self.lately_us:
             return False
         self.verified_us = min(self.verified_us, since_us)
         return True

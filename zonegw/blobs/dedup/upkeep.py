@@ -104,7 +104,8 @@ class Upkeep:
         for name, pack_store in self._own.pack_stores.items():
             rows = self._database.committed()
             pack_store.suspects -= {one for one in pack_store.suspects if manifests.DAMAGED.has(rows, name, one)}
-            pack_store.is_accounted &= not self._is_contested(name)
+            if self._is_contested(name):
+                pack_store.is_accounted = False
             if found := sorted(pack_store.suspects):
                 with suppress(GatewayError):
                     await self._ask(NoteSuspects(name, found))
@@ -161,21 +162,26 @@ class Upkeep:
         due_at = 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            if (began := time.monotonic()) < due_at and not repair.has_news():
+            began = time.monotonic()
+            if began < due_at and not repair.has_news():
                 continue
             try:
                 self._check_mounted(store.name)
-                self._examining |= {store.name} if repair.has_news() else set()
+                if repair.has_news():
+                    self._examining.add(store.name)
                 await repair.run()
-                self._examining -= set() if repair.has_news() else {store.name}
+                if not repair.has_news():
+                    self._examining.discard(store.name)
                 backoff.reset()
                 due_at = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
             except (GatewayError, OSError) as error:
                 logger.warning("the repair of store %s is put off: %s", store.name, error)
                 await asyncio.sleep(backoff.next_s())
             finally:
-                own.rechecks += bool(repair.withheld or repair.released)
-                own.remote_rechecks += bool(repair.released)
+                if repair.withheld or repair.released:
+                    own.rechecks += 1
+                if repair.released:
+                    own.remote_rechecks += 1
                 self._findings.damaged += repair.damaged_copies
                 repair.withheld = repair.released = repair.damaged_copies = 0
 
@@ -198,12 +204,14 @@ class Upkeep:
                 has_more = await sweeper.take_turn()
             except (GatewayError, OSError) as error:
                 logger.warning("the sweep of store %s is put off: %s", name, error)
-                self._problems[name], seen = str(error), None
+                self._problems[name] = str(error)
+                seen = None
                 await asyncio.sleep(backoff.next_s())
                 continue
             backoff.reset()
             seen = None if has_more or sweeper.is_waiting else chores
-            self._problems[name], self._done[name] = sweeper.sweep.problem, -1 if seen is None else seen
+            self._problems[name] = sweeper.sweep.problem
+            self._done[name] = -1 if seen is None else seen
             due_at = time.monotonic() + self._database.limits.lost_data_check_s
 
     async def _sample(self, store: KeptStore) -> None:
@@ -244,7 +252,7 @@ class _Sweeper:
         self.sweep = Sweep(store)
         lags = own.get(store.name).kind == "swift"
         self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
-        self._lists_lag_until = time.monotonic() + _DISCOVER_S * lags
+        self._lists_lag_until = time.monotonic() + (_DISCOVER_S if lags else 0)
         self._rests_until = 0.0
         self._is_first = True
 
@@ -265,10 +273,12 @@ class _Sweeper:
         await sweep.look_again()
         has_due = any(manifests.DUE.of(store.database.read(), store.name))
         is_in_doubt = not store.pack_store.is_accounted and (has_due or self._is_first)
-        if (began >= self._rests_until and self._is_pass_due()) or (is_in_doubt and await self._pass.is_needed()):
+        is_scheduled = began >= self._rests_until and self._is_pass_due()
+        if is_scheduled or (is_in_doubt and await self._pass.is_needed()):
             await self._full_pass()
             self._rests_until = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
-        store.pack_store.is_accounted |= is_in_doubt and began >= self._lists_lag_until
+        if is_in_doubt and began >= self._lists_lag_until:
+            store.pack_store.is_accounted = True
         self._is_first = False
         if is_in_doubt or store.pack_store.is_accounted:
             await sweep.free_due()

@@ -140,7 +140,8 @@ class _Writer:
         # The last pack is being filled. One more may be on its way to the store.
         self._packs: deque[Draft] = deque()
         self._storing: asyncio.Task[None] | None = None
-        self._stored_bytes = self._checkpoint_bytes = 0
+        self._stored_bytes = 0
+        self._checkpoint_bytes = 0
         self._tail = b""
         self._begin_pack()
 
@@ -213,7 +214,8 @@ class _Writer:
         while offset < image.size:
             if not (entries := await image.chunks(offset)):
                 raise NotAsListed("no zone lists the rest of the image")
-            await self._known.advance(size := sum(entry.size for entry in entries))
+            size = sum(entry.size for entry in entries)
+            await self._known.advance(size)
             parts = await on_disk(self._known.parts, Entries(entries))
             await self._fetch(image, offset, await self._known.settle(parts, partial(Entries, entries)))
             offset += size
@@ -227,8 +229,12 @@ class _Writer:
         wanted: list[tuple[int, int]] = []
         first: dict[bytes, int] = {}
         for number, part in enumerate(parts):
-            if isinstance(part, Chunk) and part.digest != ZEROS and first.setdefault(part.digest, number) == number:
-                wanted.append((wanted.pop()[0] if wanted and wanted[-1][1] == offset else offset, offset + part.size))
+            if isinstance(part, Chunk) and part.digest != ZEROS and part.digest not in first:
+                first[part.digest] = number
+                start = offset
+                if wanted and wanted[-1][1] == offset:  # extend the previous range
+                    start, _ = wanted.pop()
+                wanted.append((start, offset + part.size))
             offset += size_of(part)
         done = 0
         new = dict[bytes, Span]()
@@ -248,10 +254,12 @@ class _Writer:
         ready = list[Part]()
         held = memoryview(b"".join([self._tail, *batch]))
         for number in range(done, len(parts)):
-            if isinstance(part := parts[number], Chunk) and first.get(part.digest) == number:
+            part = parts[number]
+            if isinstance(part, Chunk) and first.get(part.digest) == number:
                 if len(held) < part.size:
                     break
-                part, held = Chunk(part.digest, part.size, held[: part.size]), held[part.size :]
+                part = Chunk(part.digest, part.size, held[: part.size])
+                held = held[part.size :]
                 if blake3(part.data).digest() != part.digest:
                     raise NotAsListed("a received chunk has another digest than listed")
             ready.append(part)

@@ -155,7 +155,10 @@ class Arrivals:
     def follow(self, txn: Txn, key: bytes) -> None:
         """Update the in-memory index after the group's leader has changed the row `key`."""
         row = txn.row(TABLE, key)
-        return self._unindex(key) if row is None else self._index(key, row["uuid"])
+        if row is None:
+            self._unindex(key)
+        else:
+            self._index(key, row["uuid"])
 
     # Receipts.
 

@@ -22,7 +22,8 @@ def note_image(txn: Txn, key: str, number: int, gone_us: int | None, epoch: int 
     `gone_us` is the time at which that image was reported as deleted, if it was.
     """
     row = txn.row(TABLE, key.encode())
-    if (changed := row | {"number": number, "gone_us": gone_us, "epoch": epoch}) != row:
+    changed = row | {"number": number, "gone_us": gone_us, "epoch": epoch}
+    if changed != row:
         txn.put_row(TABLE, key.encode(), changed)
 
 

@@ -101,7 +101,8 @@ class Garbage:
         if (uuid := owners.owner(txn, key)) is not None:
             row["image"] = uuid
         if keys is not None:
-            row["number"], row["keys"] = number, keys
+            row["number"] = number
+            row["keys"] = keys
         txn.put_row("garbage", key.encode(), row)
         txn.delete("deposits", key.encode())
         owners.forget(txn, key)
@@ -112,7 +113,9 @@ class Garbage:
         """Add the given fields to the key's existing garbage row. `ground` is the reason to log when the data are
         removed.
         """
-        if more := {name: value for name, value in (("ground", ground), ("image", image), ("epoch", epoch)) if value}:
+        fields = (("ground", ground), ("image", image), ("epoch", epoch))
+        more = {name: value for name, value in fields if value}
+        if more:
             txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | more)
 
     @staticmethod

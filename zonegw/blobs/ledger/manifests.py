@@ -81,7 +81,8 @@ class Marks:
 
     def add(self, txn: Txn, store: str, container: bytes) -> bool:
         """Add a pack or manifest ID to the store's set, and return whether it was not yet in it."""
-        if is_new := not self.has(txn, store, container):
+        is_new = not self.has(txn, store, container)
+        if is_new:
             txn.put_row("meta", self._key(store, container), True)
         return is_new
 
@@ -139,9 +140,8 @@ def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[
 
     The row keeps only the `parents` that are still written; the upload may reuse their chunks.
     """
-    row = Row(
-        store, [parent for parent in parents if is_written(txn, store, parent)], entries=list(entries), family=family
-    )
+    usable = [parent for parent in parents if is_written(txn, store, parent)]
+    row = Row(store, usable, entries=list(entries), family=family)
     _put(txn, key, row)
     count(txn, store)
     return row
@@ -195,7 +195,7 @@ def delete(txn: Txn, store: str, key: str, revocable: str = "") -> None:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=True, revocable=revocable))
         series.remove(txn, row.entries)
         DELETED.add(txn, row.store, bytes.fromhex(key))
-        count(txn, row.store, images=-(row.size is not None), uploaded_bytes=-(row.size or 0), chores=1)
+        count(txn, row.store, images=0 if row.size is None else -1, uploaded_bytes=-(row.size or 0), chores=1)
 
 
 def undelete(txn: Txn, key: str) -> None:
@@ -204,7 +204,7 @@ def undelete(txn: Txn, key: str) -> None:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=False, revocable="", verified_us=0))
         series.add(txn, row.entries)
         DELETED.remove(txn, row.store, bytes.fromhex(key))
-        count(txn, row.store, images=row.size is not None, uploaded_bytes=row.size or 0)
+        count(txn, row.store, images=0 if row.size is None else 1, uploaded_bytes=row.size or 0)
 
 
 def removed(txn: Txn, store: str, key: str) -> None:
@@ -236,7 +236,8 @@ def with_checkpoints(txn: Txn, store: str) -> list[str]:
 def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
     """Replace the checkpoint of the image's unfinished copy, or clear it with None. The old manifest is deleted."""
     row = _CHECKPOINTS + f"{store}.{uuid}".encode()
-    if (old := checkpoint(txn, store, uuid)) is not None and (new is None or old.key != new.key):
+    old = checkpoint(txn, store, uuid)
+    if old is not None and (new is None or old.key != new.key):
         delete(txn, store, old.key)
         txn.delete("meta", row)
     if new is not None:

@@ -31,7 +31,8 @@ def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
         last: OwnerRow | None = txn.row(TABLE, key)
         if last is not None:
             row["sha512"] = row["sha512"] or last["sha512"]
-            row["before"] = [one for one in (*last.get("before", ()), last["uuid"]) if one != uuid][-_BEFORE_MAX:]
+            former_owners = (*last.get("before", ()), last["uuid"])
+            row["before"] = [former for former in former_owners if former != uuid][-_BEFORE_MAX:]
         txn.put_row(TABLE, key, row)
 
 

@@ -6,7 +6,6 @@ gets its data back. Data without an owner are removed only if the registry agree
 """
 
 from functools import partial
-from typing import cast
 
 from zonegw.blobs.keys import is_adopted, is_valid
 from zonegw.blobs.ledger import owners
@@ -39,18 +38,20 @@ class Reclaim:
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """Update the owner records for an image that the registry has just sent, and that is now in the catalogue."""
         image = self._catalogue.registered(txn, uuid)
-        for location in image["locations"] if image is not None else ():
+        if image is None:
+            return
+        for location in image["locations"]:
             if location["zone"] != self._zone or not is_valid(location["key"]):
                 continue
-            if image and "prefetched" in location and prefetched.get(txn, uuid) is None:  # the database was lost
+            if "prefetched" in location and prefetched.get(txn, uuid) is None:  # the database was lost
                 prefetched.put(
                     txn, uuid, {"location": location, "registered": location, "created_at": image["created_at"]}
                 )
                 self._here(txn, image, location)
             elif "placed_by" in location:
-                self._deposited(txn, cast("Image", image), location)
+                self._deposited(txn, image, location)
             elif not self._garbage.has_caught_up() or self._is_newly_adopted(txn, location["key"]):
-                self._here(txn, cast("Image", image), location)
+                self._here(txn, image, location)
             self.note_named(txn, [location["key"]])
 
     @staticmethod

@@ -49,13 +49,15 @@ def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[
     With `before`, start with the entry that precedes it.
     """
     first = _ENTRIES + series.encode()
-    rows = txn.scan("meta", first, first + b"\xff" if before is None else _ENTRIES + before.encode(), reverse=True)
+    end = first + b"\xff" if before is None else _ENTRIES + before.encode()
+    rows = txn.scan("meta", first, end, reverse=True)
     return [(key.removeprefix(_ENTRIES).decode(), _samples_in(data)) for key, data in islice(rows, count)]
 
 
 def _samples_in(data: bytes) -> bytes:
     with suppress(ValueError, TypeError):  # a corrupt row is no reason to fail an upload
-        if isinstance(value := unpack(data), bytes):
+        value = unpack(data)
+        if isinstance(value, bytes):
             return value
     return b""
 

@@ -70,7 +70,8 @@ class Trash:
         # An image that was deleted before the registry numbered it may have its number by now.
         trashed["image"]["number"] = image["number"] or trashed["image"]["number"]
         if may_be_last:
-            trashed["due_ms"], trashed["delay_ms"] = _NEVER_MS, max(delay_ms, trashed.get("delay_ms", 0))
+            trashed["due_ms"] = _NEVER_MS
+            trashed["delay_ms"] = max(delay_ms, trashed.get("delay_ms", 0))
             trashed["standing"] = "undecided"
             txn.after_commit(self._on_last_copy)
         # From this level on, no gateway of an earlier release removes rows without counting them.
@@ -90,7 +91,8 @@ class Trash:
         if standing in ("last", "unrecorded"):
             left_ms = max(left_ms, replicas.keep_s(found, self._zone) * 1000)
         if reasons(Evidence(standing)):
-            new["due_ms"], new["delay_ms"] = _NEVER_MS, left_ms
+            new["due_ms"] = _NEVER_MS
+            new["delay_ms"] = left_ms
         elif new.pop("delay_ms", None) is not None:
             new["due_ms"] = self.clock.now_ms() + left_ms
             new.pop("is_overdue", None)
@@ -159,7 +161,8 @@ class Trash:
 
         For a last copy the period is suspended, so the value doesn't decrease.
         """
-        left_ms = trashed.get("delay_ms", 0 if "is_overdue" in trashed else trashed["due_ms"] - self.clock.now_ms())
+        until_due_ms = 0 if "is_overdue" in trashed else trashed["due_ms"] - self.clock.now_ms()
+        left_ms = trashed.get("delay_ms", until_due_ms)
         return max(0, left_ms) / 1000
 
     def evidence(self, txn: Txn, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
@@ -205,9 +208,9 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
     if trashed is None:
         return None
     image = trashed["image"]
-    if now_us >= trashed.get("lent_until_us", 0) and not (
-        is_last(trashed) and recovery_points.origin(image) in lost_zones(txn)
-    ):
+    has_temporary_access = now_us < trashed.get("lent_until_us", 0)
+    is_readable = has_temporary_access or (is_last(trashed) and recovery_points.origin(image) in lost_zones(txn))
+    if not is_readable:
         return None
     return image | {
         "locations": trashed["locations"],
@@ -250,7 +253,7 @@ def _count(txn: Txn, trashed: TrashRow, sign: int) -> None:
     if (size := trashed.get("kept_bytes")) is None:
         return
     owner = trashed["image"]["owner"]
-    share = Kept(1, size, size * is_last(trashed))
+    share = Kept(1, size, size if is_last(trashed) else 0)
     sums = [had + sign * more for had, more in zip(kept_by(txn, owner), share, strict=True)]
     if sums[0] > 0:
         txn.put_row("meta", _sums_key(owner), sums)

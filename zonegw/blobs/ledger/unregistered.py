@@ -75,7 +75,9 @@ class Unregistered:
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
         # The registry refuses the data of an undeleted image while it has the deleted one again.
         is_undeleted = any(is_valid(at["key"]) and owners.had_another(txn, at["key"]) for at in image["locations"])
-        return (is_undeleted or not is_being_sent) and self.add(txn, _with_pending(txn, image), None)
+        if is_being_sent and not is_undeleted:
+            return False
+        return self.add(txn, _with_pending(txn, image), None)
 
     def add(self, txn: Txn, image: Image, registered: Image | None) -> bool:
         """Record the image's data in this zone as a copy that the registry's version, `registered`, lacks.
@@ -83,8 +85,10 @@ class Unregistered:
         Return False if the image has no such data here.
         """
         row = row_of(txn, image["uuid"])
-        if (record := self._joined(txn, [image, *([row["image"]] if row else ())])) is not None:
-            registered = row["registered"] if row and registered else registered
+        record = self._joined(txn, [image, row["image"]] if row else [image])
+        if record is not None:
+            if row and registered:
+                registered = row["registered"]
             self._note(txn, record, registered)
             if registered or not self._catalogue.pending_create(txn, record["uuid"]):
                 self._catalogue.replace(txn, record["uuid"], self._merged(record, registered))
@@ -115,7 +119,8 @@ class Unregistered:
 
     def _note(self, txn: Txn, record: Image, registered: Image | None) -> None:
         row = row_of(txn, record["uuid"])
-        since_us, fate = (row["since_us"], row["fate"]) if row else (self._catalogue.now_us(), None)
+        since_us = row["since_us"] if row else self._catalogue.now_us()
+        fate = row["fate"] if row else None
         fates.note_unseen(txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered})
 
     def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
@@ -126,7 +131,9 @@ class Unregistered:
         """
         records = [one for one in records if one["status"] in WITH_DATA and self._zone not in one.get("imported", ())]
         own: dict[str, Location] = {}
-        for record in (one for one in records if _is_same(records[0], one)):
+        for record in records:
+            if not _is_same(records[0], record):
+                continue
             for at in record["locations"]:
                 is_here = at["zone"] == self._zone and at["status"] != "deleted" and is_valid(at["key"])
                 if is_here and owners.owns(txn, record, at) and txn.get("garbage", at["key"].encode()) is None:
@@ -159,9 +166,8 @@ class Unregistered:
         image = image | {"locations": [*image["locations"], *(at for at in own if at["key"] not in named)]}
         if image["status"] not in WITH_DATA:
             fields = cast("dict[str, Any]", record)
-            image = cast(
-                "Image", {**image, **{name: fields[name] for name in (*_OF_DATA, "backup_of") if name in fields}}
-            )
+            data_fields = {name: fields[name] for name in (*_OF_DATA, "backup_of") if name in fields}
+            image = cast("Image", {**image, **data_fields})
         is_protected = zone in replicas.of(image) and replicas.keep_s(image, zone) >= replicas.keep_s(record, zone)
         if zone in replicas.of(record) and not is_protected:
             zones = replicas.of(image) | {zone: replicas.of(record)[zone]}
@@ -173,9 +179,10 @@ def _with_pending(txn: Txn, image: Image) -> Image:
     """Return the image with its locations as they are after this zone's pending writes."""
     row: OverlayRow = txn.row("overlay", key_of(image["uuid"])) or overlay.empty()
     patched = image
-    for patch in () if overlay.pending_create(row) else row["patches"]:
-        if patch["kind"] == "update":
-            patched = overlay.patched(patched, patch)
+    if not overlay.pending_create(row):
+        for patch in row["patches"]:
+            if patch["kind"] == "update":
+                patched = overlay.patched(patched, patch)
     return image | {"locations": patched["locations"]}
 
 

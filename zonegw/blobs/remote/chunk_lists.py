@@ -36,7 +36,8 @@ async def listed(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[byt
     async with aclosing(_entries(data, start, chunk_bytes)) as batches:
         async for entries in batches:
             yield b"".join(starmap(_ROW.pack, entries))
-            if (left := left - sum(entry.size for entry in entries)) <= 0:
+            left -= sum(entry.size for entry in entries)
+            if left <= 0:
                 return
 
 

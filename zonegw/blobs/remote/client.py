@@ -162,9 +162,8 @@ class InterzoneClient:
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.
-                async with self.timeout(
-                    zone, self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
-                ):
+                wait_s = self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
+                async with self.timeout(zone, wait_s):
                     response = await self._get(endpoint, zone, path, offset, body)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 reached = type(error) if isinstance(error, DataUnavailable) else ZoneDown
@@ -194,7 +193,8 @@ class InterzoneClient:
         if response.status >= 500:
             async with response:
                 text = _text(await whole_body(response, ANSWER_BYTES_MAX))
-            raise (ZoneBusy if text == BUSY else ZoneFails)(f"it answered {response.status}: {text}")
+            kind = ZoneBusy if text == BUSY else ZoneFails
+            raise kind(f"it answered {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
             raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
@@ -317,7 +317,8 @@ class InterzoneClient:
     async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
         async with self.timeout(zone, self._answer_max_s):
             status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
-        if status != 200 or (found := _decoded(zone, answer, _Ready)).zone != zone:
+        found = _decoded(zone, answer, _Ready) if status == 200 else None
+        if found is None or found.zone != zone:
             raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
         self.store_names[zone] = list(found.stores[:STORE_NAMES_MAX])
         return endpoint, found

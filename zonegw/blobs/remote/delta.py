@@ -54,16 +54,21 @@ async def rest(
 
     with suppress(_NoChunks):
         async with AsyncExitStack() as stack:
-            if (known := await here(stack.enter_async_context(chunks))) is not None and offset:
+            known = await here(stack.enter_async_context(chunks))
+            if known is not None and offset:
                 await here(known.advance(offset))
-            while known is not None and offset < pull.size and (entries := await pull.chunks(offset)):
+            while known is not None and offset < pull.size:
+                entries = await pull.chunks(offset)
+                if not entries:
+                    break
                 runs = list(_runs(offset, entries, await here(known.has(entries))))
                 async with aclosing(pull.read([(run.start, run.end) for run in runs if not run.is_here])) as missing:
                     for run in runs:
                         while offset < run.end:
                             if run.is_here:
                                 stored = [entry for entry in run.entries if entry.digest != ZEROS]
-                                piece = await _joined(pull, run, await here(known.read(stored)) if stored else [])
+                                local_chunks = await here(known.read(stored)) if stored else []
+                                piece = await _joined(pull, run, local_chunks)
                             else:
                                 piece = await anext(missing)
                             offset += len(piece)

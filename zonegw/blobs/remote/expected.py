@@ -59,7 +59,8 @@ class Expected(msgspec.Struct, frozen=True):
 
     def check(self, size: int | None, sha512: str | None, md5: str | None) -> None:
         """Raise WrongData unless the given size and the strongest known digest match the expected values."""
-        if size != self.size or not (sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)):
+        has_digest = sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)
+        if size != self.size or not has_digest:
             raise WrongData(f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'}: dropped")
 
     async def verified(self, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
@@ -86,7 +87,9 @@ def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None
     size = sha512 = md5 = None
     spare = [at["key"] for at in locations if "prefetched" in at and at["status"] == "active"][1:]
     left_out = random.sample(spare, max(0, len(spare) - _SPARE_SOURCES_MAX))
-    for at in (at for at in locations if at["key"] not in left_out):
+    for at in locations:
+        if at["key"] in left_out:
+            continue
         own_size = image_size if at["size"] is None else at["size"]
         pairs = ((size, own_size), (sha512, at["sha512"]), (md5, at["md5"]))
         if not is_plain_key(at["key"]):

@@ -92,8 +92,11 @@ class Journal:
         self._max_bytes = max_bytes
         self._loaded: deque[Record] = deque()
         self._new: list[Record] = []
-        self._position = self._reached = self._new_bytes = 0
-        self._is_read = self._has_failed = False
+        self._position = 0
+        self._reached = 0
+        self._new_bytes = 0
+        self._is_read = False
+        self._has_failed = False
 
     async def first_from(self, offset: int) -> Record | None:
         """Return the first saved (offset, data) record that ends after `offset`, or None. Call it with ascending
@@ -118,8 +121,10 @@ class Journal:
                 frame = file.read(min(length, frames.PACKED_BYTES_MAX))
                 if checksum != _checksum(offset, frame):
                     break
-                self._loaded.append((offset, data := frames.unpack(frame, decompressor)))
-                self._position, self._reached = file.tell(), offset + len(data)
+                data = frames.unpack(frame, decompressor)
+                self._loaded.append((offset, data))
+                self._position = file.tell()
+                self._reached = offset + len(data)
                 if len(self._loaded) * frames.FRAME_BYTES >= BATCH_BYTES:
                     return
             file.truncate(self._position)
@@ -131,7 +136,8 @@ class Journal:
         """
         if self._is_read and not self._has_failed and offset >= self._reached:
             self._new.append((offset, data))
-            self._reached, self._new_bytes = offset + len(data), self._new_bytes + len(data)
+            self._reached = offset + len(data)
+            self._new_bytes += len(data)
             if self._new_bytes >= BATCH_BYTES:
                 await self.flush()
 
@@ -144,7 +150,8 @@ class Journal:
 
     def _append(self, records: list[Record]) -> None:
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
-        if (share := self._journals.share()) > 1 / 2:
+        share = self._journals.share()
+        if share > 1 / 2:
             self._path.unlink(missing_ok=True)
             raise OSError("the disk needs the room")
         if share > 1 / 3:

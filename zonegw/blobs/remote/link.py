@@ -48,7 +48,8 @@ class Link:
         """
         now = time.monotonic()
         self._last = {source: until for source, until in self._last.items() if until > now}
-        if not (asked := [at for at in sources if not is_new or self._silent.get(at.zone, 0) <= now]):
+        asked = [at for at in sources if not is_new or self._silent.get(at.zone, 0) <= now]
+        if not asked:
             zones = " and ".join(sorted({f"zone {at.zone}" for at in sources}))
             raise ZoneAway(f"{zones} could not be reached a moment ago")
         return sorted(asked, key=lambda at: (self._last.get(at, 0), self._last.get(at.zone, 0)))
@@ -86,8 +87,11 @@ async def from_shared_store(
     try:
         if keys.is_valid(key) and await store.size(keys.name_of(key)) == size:
             data = Data.in_store(store, keys.name_of(key), size)
-        elif is_key(key) and (packs := _pack_store_of(store)) and (manifest := await Manifest.open(packs, key)):
-            data = Data.in_chunks(manifest)
+        elif is_key(key):
+            packs = _pack_store_of(store)
+            manifest = await Manifest.open(packs, key) if packs else None
+            if manifest:
+                data = Data.in_chunks(manifest)
         if data is not None:
             async with aclosing(ranges.read(data, wanted, MIB)) as pieces:
                 async for piece in pieces:

@@ -191,7 +191,9 @@ class Pull:
                             return
                 except (TimeoutError, ZoneAway) as error:
                     link.note_slow(source.zone)
-                    raise error if isinstance(error, ZoneAway) else _Slow(f"zone {source.zone} is slow") from None
+                    if isinstance(error, ZoneAway):
+                        raise error from None
+                    raise _Slow(f"zone {source.zone} is slow") from None
                 link.note_answer(source.zone)
                 self.received[source] += link_bytes(piece)
                 await link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)
@@ -205,7 +207,8 @@ class Pull:
         return self._round[0]
 
     def _moved(self) -> None:
-        self._rounds, self._moved_at = 0, time.monotonic()
+        self._rounds = 0
+        self._moved_at = time.monotonic()
         self._backoff.reset()
 
     async def _failed(self, source: Copy, error: DataUnavailable) -> None:
@@ -222,7 +225,9 @@ class Pull:
         self._errors[source] = error
         if self._round:
             return
-        errors, self._errors, limits = self._errors, {}, self._link.limits
+        errors = self._errors
+        self._errors = {}
+        limits = self._link.limits
         self._link.note_silent(at.zone for at, one in errors.items() if isinstance(one, ZoneAway))
         if self._journal:
             await self._journal.flush()
